@@ -11,9 +11,7 @@ use super::values::{Kind, MAX_SIGNED};
 
 const YES_NO: Kind = Kind::YesNo;
 const TEXT: Kind = Kind::Text;
-const PORT: Kind = Kind::Number { min: 0, max: u16::MAX as i64 };
 const INT: Kind = Kind::Number { min: 0, max: i32::MAX as i64 };
-const LONG: Kind = Kind::Number { min: 0, max: i64::MAX };
 const POSITIVE_SIZE: Kind = Kind::Bytes { min: 1, max: MAX_SIGNED };
 
 type Names = &'static [&'static str];
@@ -112,25 +110,8 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["dual-channel-replication-enabled"], YES_NO, "no", Runtime, Replication, "No effect: a snapshot costs a primary no second connection."),
     kept(&["repl-diskless-sync-period"], INT, "0", Runtime, Replication, "No effect: how long a snapshot waits for replicas is what `repl-diskless-sync-delay` says."),
 
-    off(&["cluster-enabled"], YES_NO, &["no"], Start, Cluster, "cluster mode (for direct access to cores write 'core-endpoints yes')"),
-    kept(&["cluster-config-file"], TEXT, "nodes.conf", Start, Cluster, "No effect."),
-    kept(&["cluster-port"], PORT, "0", Start, Cluster, "No effect."),
-    kept(&["cluster-node-timeout"], LONG, "15000", Runtime, Cluster, "No effect."),
-    kept(&["cluster-announce-port"], PORT, "0", Runtime, Cluster, "No effect."),
-    kept(&["cluster-announce-tls-port"], PORT, "0", Runtime, Cluster, "No effect."),
-    kept(&["cluster-announce-bus-port"], PORT, "0", Runtime, Cluster, "No effect."),
-    kept(&["cluster-announce-hostname"], TEXT, "", Runtime, Cluster, "No effect."),
-    kept(&["cluster-announce-human-nodename"], TEXT, "", Runtime, Cluster, "No effect."),
-    kept(&["cluster-preferred-endpoint-type"], Kind::Choice(&["ip", "hostname", "unknown-endpoint"]), "ip", Runtime, Cluster, "No effect."),
-    kept(&["cluster-replica-validity-factor", "cluster-slave-validity-factor"], INT, "10", Runtime, Cluster, "No effect."),
-    kept(&["cluster-replica-no-failover", "cluster-slave-no-failover"], YES_NO, "no", Runtime, Cluster, "No effect."),
-    kept(&["cluster-migration-barrier"], INT, "1", Runtime, Cluster, "No effect."),
-    kept(&["cluster-allow-replica-migration"], YES_NO, "yes", Runtime, Cluster, "No effect."),
-    kept(&["cluster-require-full-coverage"], YES_NO, "yes", Runtime, Cluster, "No effect."),
-    kept(&["cluster-allow-reads-when-down"], YES_NO, "no", Runtime, Cluster, "No effect."),
-    kept(&["cluster-allow-pubsubshard-when-down"], YES_NO, "yes", Runtime, Cluster, "No effect."),
-    kept(&["cluster-link-sendbuf-limit"], Kind::Bytes { min: 0, max: u64::MAX }, "0", Runtime, Cluster, "No effect."),
-
+    kept(&["cluster-compatibility-sample-ratio"], Kind::Number { min: 0, max: 100 }, "0", Runtime, Cluster, "No effect."),
+    kept(&["cluster-config-save-behavior"], Kind::Choice(&["sync", "best-effort"]), "sync", Runtime, Cluster, "No effect: a node that cannot save its node table keeps serving, and does not vote."),
 
     kept(&["enable-module-command"], Kind::Choice(&["no", "yes", "local"]), "no", Start, Modules, "No effect: there is nothing to load."),
 

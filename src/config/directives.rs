@@ -8,10 +8,11 @@ use std::path::PathBuf;
 
 use super::events::KeyspaceEvents;
 use super::fields::{
-    AppendFsync, BindAddress, ChannelsDefault, DisklessLoad, Field, IoDriver, LogLevel, MaxmemoryPolicy, OomScoreAdj,
-    OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints, Secret, ShutdownWords, Supervised,
-    TlsAuthClients, TlsUserField,
+    AppendFsync, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, Field, IoDriver, LogLevel, MaxmemoryPolicy,
+    OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints, Secret, ShutdownWords,
+    Supervised, TlsAuthClients, TlsUserField,
 };
+use super::names::Name;
 use super::parse::{SentinelLine, UserLine};
 use super::table::Change::{Protected, Runtime, Start};
 use super::table::{Directive, Feature, Slot};
@@ -29,6 +30,7 @@ pub(super) const MIN_BACKLOG_BYTES: u64 = 16 << 10;
 /// Far more shards than any machine has CPUs, within the 16384 slots that they share.
 const MAX_SHARDS: i64 = 1024;
 const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
+const DEFAULT_BUS_PORT_OFFSET: u16 = 10_000;
 const MIN_BUFFER_LIMIT: u64 = 1 << 20;
 /// Messages between cores, and the write log, have 16 bits for a database or a number of them.
 const MAX_DATABASES: i64 = u16::MAX as i64;
@@ -118,8 +120,6 @@ directives! {
     core_endpoints: bool = ("core-endpoints", [], Kind::YesNo, "no", Start, Threads),
     /// Port of the first shard's own endpoint, the others follow; 0 is `port` + 1000, or `tls-port` + 1000 where that is the only port.
     core_port_base: u16 = ("core-port-base", [], PORT, "0", Start, Threads),
-    /// Host that the core endpoints are announced with; empty is the address that the asking client connected to.
-    cluster_announce_ip: String = ("cluster-announce-ip", [], Kind::Text, "", Runtime, Threads),
 
     /// Addresses to listen on.
     bind: Vec<BindAddress> = ("bind", [], Kind::Addresses, "* -::*", Runtime, Network),
@@ -427,7 +427,7 @@ directives! {
         ("tls-auth-clients-user", [], Kind::Choice(TlsUserField::NAMES), "off", Runtime, Tls),
     /// Whether a replica or a Sentinel uses TLS for its links, and announces `tls-port`.
     tls_replication: bool = ("tls-replication", [], Kind::YesNo, "no", Runtime, Tls),
-    /// Whether the core endpoints use TLS; they always do where `tls-port` is the only port.
+    /// Whether the cluster bus, MIGRATE and the core endpoints use TLS; the core endpoints always do where `tls-port` is the only port.
     tls_cluster: bool = ("tls-cluster", [], Kind::YesNo, "no", Runtime, Tls),
     /// Versions to allow, of TLSv1.2 and TLSv1.3; empty is both.
     tls_protocols: String = ("tls-protocols", [], Kind::Text, "", Runtime, Tls),
@@ -445,6 +445,80 @@ directives! {
     tls_session_cache_timeout: u32 = ("tls-session-cache-timeout", [], INT, "300", Runtime, Tls),
     /// Seconds between checks whether the files of certificates and keys have changed; 0 reads them again only on CONFIG SET of a TLS directive.
     tls_auto_reload_interval: u32 = ("tls-auto-reload-interval", [], INT, "0", Runtime, Tls),
+
+    /// Whether this node is part of a cluster.
+    cluster_enabled: bool = ("cluster-enabled", [], Kind::YesNo, "no", Start, Cluster),
+    /// Where the node keeps its table of the cluster, relative to `dir`. Each node needs its own.
+    cluster_config_file: String = ("cluster-config-file", [], Kind::Text, "nodes.conf", Start, Cluster),
+    /// Port of the cluster bus; 0 is the port for clients + 10000.
+    cluster_port: u16 = ("cluster-port", [], PORT, "0", Start, Cluster),
+    /// Number of databases in cluster mode. More than one only if no node of the cluster is older than Valkey 9.
+    cluster_databases: u32 =
+        ("cluster-databases", [], Kind::Number { min: 1, max: MAX_DATABASES }, "1", Start, Cluster),
+    /// Milliseconds of silence after which a node is suspected to have failed.
+    cluster_node_timeout: u64 = ("cluster-node-timeout", [], INT, "15000", Runtime, Cluster),
+    /// Milliseconds of refused connections after which a node is suspected to have failed; 0 waits for `cluster-node-timeout`.
+    cluster_refused_after: u64 = ("cluster-refused-after", [], INT, "0", Runtime, Cluster),
+    /// Milliseconds between pings to each node; 0 derives it from `cluster-node-timeout`.
+    cluster_ping_interval: u64 = ("cluster-ping-interval", [], INT, "0", Runtime, Cluster),
+    /// Milliseconds after which a manual failover is given up.
+    cluster_manual_failover_timeout: u64 =
+        ("cluster-manual-failover-timeout", [], POSITIVE_INT, "5000", Runtime, Cluster),
+    /// Whether a primary hands its slots to a replica before SIGTERM ends it.
+    cluster_failover_on_sigterm: bool = ("cluster-failover-on-sigterm", [], Kind::YesNo, "yes", Runtime, Cluster),
+    /// Seconds for which a node stays forgotten after CLUSTER FORGET.
+    cluster_blacklist_ttl: u64 = ("cluster-blacklist-ttl", [], LONG, "60", Runtime, Cluster),
+    /// A replica that has had no link to its primary for this many node timeouts does not take over by itself; 0 for no limit.
+    cluster_replica_validity_factor: u32 =
+        ("cluster-replica-validity-factor", ["cluster-slave-validity-factor"], INT, "10", Runtime, Cluster),
+    /// Whether this replica takes over only by CLUSTER FAILOVER.
+    cluster_replica_no_failover: bool =
+        ("cluster-replica-no-failover", ["cluster-slave-no-failover"], Kind::YesNo, "no", Runtime, Cluster),
+    /// Replicas that a primary keeps when one of its replicas moves to a primary that has none.
+    cluster_migration_barrier: u32 = ("cluster-migration-barrier", [], INT, "1", Runtime, Cluster),
+    /// Whether replicas move to primaries that have none, and a primary that loses its last slot becomes a replica.
+    cluster_allow_replica_migration: bool =
+        ("cluster-allow-replica-migration", [], Kind::YesNo, "yes", Runtime, Cluster),
+    /// Whether the cluster is down while any slot has no working primary.
+    cluster_require_full_coverage: bool = ("cluster-require-full-coverage", [], Kind::YesNo, "yes", Runtime, Cluster),
+    /// Whether this node serves reads of its slots while the cluster is down.
+    cluster_allow_reads_when_down: bool = ("cluster-allow-reads-when-down", [], Kind::YesNo, "no", Runtime, Cluster),
+    /// Whether this node serves the shard channels of its slots while the cluster is down.
+    cluster_allow_pubsubshard_when_down: bool =
+        ("cluster-allow-pubsubshard-when-down", [], Kind::YesNo, "yes", Runtime, Cluster),
+    /// A bus link is closed when more than this waits to be sent on it; 0 is 1gb.
+    cluster_link_sendbuf_limit: u64 =
+        ("cluster-link-sendbuf-limit", [], Kind::Bytes { min: 0, max: u64::MAX }, "0", Runtime, Cluster),
+    /// Whether CLUSTER SLOT-STATS also counts processor time and network bytes.
+    cluster_slot_stats_enabled: bool = ("cluster-slot-stats-enabled", [], Kind::YesNo, "no", Runtime, Cluster),
+    /// How nodes are named in redirections and in CLUSTER SLOTS.
+    cluster_preferred_endpoint_type: EndpointType =
+        ("cluster-preferred-endpoint-type", [], Kind::Choice(EndpointType::NAMES), "ip", Runtime, Cluster),
+    /// Address announced to nodes and clients, also for the core endpoints; empty is the one that they connect to.
+    cluster_announce_ip: String = ("cluster-announce-ip", [], Kind::Name(Name::Address), "", Runtime, Cluster),
+    /// Port announced in place of `port`; 0 for none.
+    cluster_announce_port: u16 = ("cluster-announce-port", [], PORT, "0", Runtime, Cluster),
+    /// Port announced in place of `tls-port`; 0 for none.
+    cluster_announce_tls_port: u16 = ("cluster-announce-tls-port", [], PORT, "0", Runtime, Cluster),
+    /// Port announced in place of `cluster-port`; 0 for none.
+    cluster_announce_bus_port: u16 = ("cluster-announce-bus-port", [], PORT, "0", Runtime, Cluster),
+    /// Host name announced to clients. Basalt nodes also look it up when this node no longer answers at its address.
+    cluster_announce_hostname: String = ("cluster-announce-hostname", [], Kind::Name(Name::Host), "", Runtime, Cluster),
+    /// Name of this node in the logs of the others.
+    cluster_announce_human_nodename: String =
+        ("cluster-announce-human-nodename", [], Kind::Name(Name::Label), "", Runtime, Cluster),
+    /// Address announced to IPv4 clients, where it differs from the one for nodes.
+    cluster_announce_client_ipv4: String =
+        ("cluster-announce-client-ipv4", [], Kind::Name(Name::Ipv4), "", Runtime, Cluster),
+    /// Address announced to IPv6 clients, where it differs from the one for nodes.
+    cluster_announce_client_ipv6: String =
+        ("cluster-announce-client-ipv6", [], Kind::Name(Name::Ipv6), "", Runtime, Cluster),
+    /// Port announced to clients, where it differs from the one for nodes.
+    cluster_announce_client_port: u16 = ("cluster-announce-client-port", [], PORT, "0", Runtime, Cluster),
+    /// TLS port announced to clients, where it differs from the one for nodes.
+    cluster_announce_client_tls_port: u16 = ("cluster-announce-client-tls-port", [], PORT, "0", Runtime, Cluster),
+    /// The zone of this node, which INFO, HELLO and CLUSTER SHARDS tell clients that prefer a near replica.
+    availability_zone: String = ("availability-zone", [], Kind::Name(Name::Label), "", Runtime, Cluster),
 }
 
 const DEFAULT_PIDFILE: &str = "/var/run/basalt.pid";
@@ -469,6 +543,14 @@ impl Config {
             base => base,
         };
         base.checked_add(u16::try_from(shard).ok()?)
+    }
+
+    /// The port of the cluster bus, or `None` when it would lie above 65535.
+    pub fn bus_port(&self) -> Option<u16> {
+        match self.cluster_port {
+            0 => if self.tls_cluster { self.tls_port } else { self.port }.checked_add(DEFAULT_BUS_PORT_OFFSET),
+            port => Some(port),
+        }
     }
 
     /// Where the process id goes, if anywhere. `in_background`: the process has been daemonized.

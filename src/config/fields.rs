@@ -452,3 +452,12 @@ choice_enum! {
         Off = "off",
     }
 }
+
+choice_enum! {
+    /// How a node of the cluster is named to clients.
+    EndpointType {
+        Ip = "ip",
+        Hostname = "hostname",
+        Unknown = "unknown-endpoint",
+    }
+}

@@ -22,6 +22,7 @@ pub mod document;
 mod events;
 mod fields;
 mod get_set;
+mod names;
 mod parse;
 mod paths;
 mod rewrite;
@@ -35,11 +36,12 @@ mod values;
 pub use directives::{Config, Origin};
 pub use events::KeyspaceEvents;
 pub use fields::{
-    AppendFsync, BindAddress, ChannelsDefault, DisklessLoad, IoDriver, LogLevel, MaxmemoryPolicy, OomScoreAdj,
-    OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoint, SavePoints, Secret,
-    ShutdownWords, Supervised, TlsAuthClients, TlsUserField,
+    AppendFsync, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, IoDriver, LogLevel, MaxmemoryPolicy,
+    OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoint, SavePoints,
+    Secret, ShutdownWords, Supervised, TlsAuthClients, TlsUserField,
 };
 pub use get_set::{Changed, get, set};
+pub use names::Name;
 pub use parse::{ConfigError, LineError, Origin as LineOrigin, Reader, SentinelLine, UserLine};
 pub use rewrite::{replace, rewrite, rewrite_sentinel, rewrite_to};
 pub use values::{Kind, Reason, Setting};

@@ -277,7 +277,6 @@ fn errors_say_what_is_allowed() {
 #[test]
 fn what_is_absent_is_refused_with_the_alternative() {
     let cases = [
-        ("cluster-enabled yes", "'cluster-enabled yes' needs cluster mode", "'core-endpoints yes'"),
         ("syslog-enabled yes", "needs logging to syslog", "write 'syslog-enabled no'"),
         ("loadmodule /a.so", "modules", "leave 'loadmodule' out"),
         ("sentinel monitor m 127.0.0.1 1 2", "sentinel mode", "leave it out"),

@@ -61,6 +61,11 @@ impl Config {
         self.tls.clone().filter(|_| self.tls_replication)
     }
 
+    /// What the cluster bus and MIGRATE are encrypted with, if they are.
+    pub fn cluster_tls(&self) -> Option<Context> {
+        self.tls.clone().filter(|_| self.tls_cluster)
+    }
+
     /// The port at which the other members of a group reach this one.
     pub fn replication_port(&self) -> u16 {
         if self.tls_replication && self.tls_port != 0 { self.tls_port } else { self.port }

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use super::events::KeyspaceEvents;
 use super::fields::{OutputLimit, OutputLimits, Secret};
+use super::names::Name;
 use super::template;
 use crate::types::numbers::{parse_i64, parse_memory};
 use crate::types::quote::quote;
@@ -48,6 +49,8 @@ pub enum Kind {
     Text,
     /// An IP address, or nothing.
     IpAddress,
+    /// Something that the node announces, or nothing.
+    Name(Name),
     /// A name without a folder.
     FileName,
     /// An existing folder.
@@ -113,6 +116,7 @@ impl Kind {
             Kind::IpAddress if !word.is_empty() && word.parse::<IpAddr>().is_err() => {
                 Err("argument must be an IP address".into())
             }
+            Kind::Name(name) => name.check(word).map(|()| Setting::Text(word.to_owned())).map_err(Reason::from),
             Kind::IpAddress => Ok(Setting::Text(word.to_owned())),
             Kind::FileName if word.is_empty() || word.contains('/') => {
                 Err("dbfilename can't be a path, just a filename".into())
@@ -201,6 +205,7 @@ impl Kind {
             Kind::Choice(names) => format!("one of {}", names.join(", ")),
             Kind::Choices(names) => format!("some of {}", names.join(", ")),
             Kind::Text => "text".to_owned(),
+            Kind::Name(name) => format!("{}; empty for none", name.describe()),
             Kind::IpAddress => "an IP address; empty for none".to_owned(),
             Kind::FileName => "a file name without a path".to_owned(),
             Kind::Directory => "an existing directory".to_owned(),

@@ -14,6 +14,7 @@ pub type Then = Box<dyn FnOnce(&mut Replication, &mut ShardIo)>;
 impl Replication {
     pub(super) fn on_control(&mut self, io: &mut ShardIo, control: Control) {
         match control {
+            Control::Cluster(_) => tracing::error!("This node is in no cluster."),
             Control::Status(answer) => answer.send(io, self.status()),
             Control::ResetFigures(answer) => {
                 self.reset_figures();

@@ -14,6 +14,7 @@
 mod access;
 mod call;
 mod clients;
+mod cluster;
 mod configuration;
 mod data;
 mod dispatch;
@@ -85,6 +86,7 @@ pub struct Shard {
     caching: clients::caching::Caching,
     monitors: server::Monitors,
     replication: replication::Replication,
+    cluster: cluster::ClusterPart,
     metrics: metrics::Metrics,
 
     // Under way with other cores
@@ -159,6 +161,7 @@ impl Shard {
             caching: clients::caching::Caching::new(shared.shards()),
             monitors: server::Monitors::new(shared.shards()),
             replication: Default::default(),
+            cluster: Default::default(),
             metrics: metrics::Metrics::new(&shared, &config, commands.count()),
             batches: remote::Batches::new(shared.shards()),
             questions: Slab::new(),

@@ -4,8 +4,12 @@
 //! specification has it: the tag is what stands between the first `{` and the first `}` after it, unless that is empty.
 
 mod map;
+mod set;
+mod topology;
 
 pub use map::SlotMap;
+pub use set::SlotSet;
+pub use topology::{CoreEndpoint, Endpoint, NodeIndex, Topology};
 
 pub const SLOTS: u16 = 1 << SLOT_BITS;
 pub const SLOT_BITS: u32 = 14;

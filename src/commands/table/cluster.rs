@@ -4,19 +4,54 @@ const fn cluster(name: &'static str, arity: i16) -> Command {
     Command::new(name, arity, Group::Cluster, Handler::Server(Server::Cluster)).flags(Flags::STALE.or(Flags::BARRIER))
 }
 
+const fn admin(name: &'static str, arity: i16) -> Command {
+    cluster(name, arity).flags(Flags::ADMIN)
+}
+
+/// A subcommand that changes the node table.
+const fn change(name: &'static str, arity: i16) -> Command {
+    admin(name, arity).flags(Flags::NO_ASYNC_LOADING)
+}
+
 const fn read_mode(name: &'static str) -> Command {
     Command::new(name, 1, Group::Cluster, Handler::Server(Server::Client))
         .flags(LOADING_STALE.or(Flags::FAST).or(Flags::BARRIER))
         .acl(Acl::CONNECTION)
 }
 
+const SLOT_RANGES: &str = "start-slot end-slot [start-slot end-slot ...]";
+const BY_SLOTS: &str = "O(N) where N is the number of slots.";
 const BY_NODES: &str = "O(N) where N is the number of nodes.";
 
 pub const COMMANDS: &[Command] = &[
     Command::new("cluster", -2, Group::Cluster, Handler::Container)
         .about("3.0.0", BY_SUBCOMMAND, "Commands about hash slots and the nodes that serve them.")
         .subcommands(&[
+            change("addslots", -3)
+                .about("3.0.0", BY_SLOTS, "Assigns hash slots to this node.")
+                .syntax("slot [slot ...]"),
+            change("addslotsrange", -4)
+                .about("7.0.0", BY_SLOTS, "Assigns ranges of hash slots to this node.")
+                .syntax(SLOT_RANGES),
+            change("bumpepoch", 2)
+                .about("3.0.0", CONSTANT, "Gives this node the greatest configuration epoch.")
+                .tips(&[RANDOM]),
+            admin("count-failure-reports", 3)
+                .about("3.0.0", BY_NODES, "Counts the primaries that suspect a node.")
+                .syntax("node-id")
+                .tips(&[RANDOM]),
             cluster("countkeysinslot", 3).about("3.0.0", CONSTANT, "Counts the keys of a hash slot.").syntax("slot"),
+            change("delslots", -3)
+                .about("3.0.0", BY_SLOTS, "Forgets who owns some hash slots.")
+                .syntax("slot [slot ...]"),
+            change("delslotsrange", -4)
+                .about("7.0.0", BY_SLOTS, "Forgets who owns ranges of hash slots.")
+                .syntax(SLOT_RANGES),
+            change("failover", -2)
+                .about("3.0.0", CONSTANT, "Lets this replica take over from its primary.")
+                .syntax("[FORCE | TAKEOVER]"),
+            change("flushslots", 2).about("3.0.0", CONSTANT, "Gives up all hash slots of this node."),
+            change("forget", 3).about("3.0.0", CONSTANT, "Removes a node from the node table.").syntax("node-id"),
             cluster("getkeysinslot", 4)
                 .about("3.0.0", "O(N) where N is the number of keys asked for.", "Returns keys of a hash slot.")
                 .syntax("slot count")
@@ -25,14 +60,44 @@ pub const COMMANDS: &[Command] = &[
             cluster("keyslot", 3)
                 .about("3.0.0", "O(N) where N is the length of the key.", "Returns the hash slot of a key.")
                 .syntax("key"),
+            cluster("links", 2).about("7.0.0", BY_NODES, "Lists the connections of the cluster bus.").tips(&[RANDOM]),
+            change("meet", -4)
+                .about("3.0.0", CONSTANT, "Introduces this node to another.")
+                .syntax("ip port [cluster-bus-port]"),
             cluster("myid", 2).about("3.0.0", CONSTANT, "Returns the identifier of this node."),
+            cluster("myshardid", 2)
+                .about("7.2.0", CONSTANT, "Returns the identifier of this node's shard.")
+                .tips(&[RANDOM]),
             cluster("nodes", 2)
                 .about("3.0.0", BY_NODES, "Lists the nodes in the format of the configuration file.")
                 .tips(&[RANDOM]),
+            admin("replicas", 3)
+                .about("5.0.0", BY_NODES, "Lists the replicas of a primary.")
+                .syntax("node-id")
+                .tips(&[RANDOM]),
+            change("replicate", -3)
+                .about("3.0.0", CONSTANT, "Makes this node a replica of a primary, or of none.")
+                .syntax("<node-id | NO ONE>"),
+            admin("reset", -2)
+                .about("3.0.0", BY_NODES, "Forgets all other nodes and all hash slots.")
+                .syntax("[HARD | SOFT]")
+                .flags(Flags::NOSCRIPT),
+            change("saveconfig", 2).about("3.0.0", BY_NODES, "Writes the node table to disk."),
+            change("set-config-epoch", 3)
+                .about("3.0.0", CONSTANT, "Sets the configuration epoch of a new node.")
+                .syntax("config-epoch"),
+            change("setslot", -4)
+                .about("3.0.0", CONSTANT, "Begins or ends the move of a hash slot.")
+                .syntax("slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> [TIMEOUT timeout]"),
             cluster("shards", 2)
                 .about("7.0.0", BY_NODES, "Lists the shards with their hash slots and nodes.")
                 .flags(Flags::LOADING)
                 .tips(&[RANDOM]),
+            admin("slaves", 3)
+                .about("3.0.0", BY_NODES, "Lists the replicas of a primary.")
+                .syntax("node-id")
+                .tips(&[RANDOM])
+                .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
             cluster("slots", 2)
                 .about("3.0.0", BY_NODES, "Lists the ranges of hash slots with the nodes that serve them.")
                 .flags(Flags::LOADING)

@@ -1,16 +1,18 @@
 //! What the replication executor asks of shards, carried out.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use crate::cluster::Publication;
 use crate::config::PrimaryAddress;
 use crate::pubsub::Kind;
 use crate::shard::barrier::BarrierWork;
-use crate::shard::control::{Acknowledged, Control};
+use crate::shard::control::{Acknowledged, ClusterControl, Control};
 use crate::shard::loading::Parcel;
 use crate::shard::{Hold, Shard, ShardIo};
+use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 
 pub enum Order {
@@ -33,6 +35,13 @@ pub enum Order {
 
     /// Of a Sentinel: tells whoever has subscribed.
     Publish { channel: &'static str, message: String },
+
+    /// The cluster has changed.
+    Topology(Arc<Topology>),
+    /// To the first shard: the keys of these slots are to be removed.
+    DropSlots(SlotSet),
+    /// To the first shard: what was published on other nodes.
+    BusMessages(Vec<Publication>),
 
     /// The client's WAIT is known by this number.
     WaitBegun { who: Waiter, number: u64 },
@@ -98,6 +107,11 @@ impl Shard {
             Order::Publish { channel, message } => {
                 self.publish_now(io, Kind::Channel, channel.as_bytes(), message.as_bytes());
             }
+            Order::Topology(topology) => {
+                self.take_topology(io, topology);
+                self.tell_replication(io, Control::Cluster(ClusterControl::TopologyTaken));
+            }
+            Order::DropSlots(_) | Order::BusMessages(_) => tracing::error!("This node is in no cluster."),
             Order::WaitBegun { who, number } => self.note_wait(io, who, number),
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
             Order::ChangeRole { target, resumes_writes } => self.begin_change(target, resumes_writes),

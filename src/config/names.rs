@@ -1,0 +1,49 @@
+//! Names and addresses that a node announces. They appear unquoted in `nodes.conf`, in redirections and in the log.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+const MAX_NAME_BYTES: usize = 255;
+/// The bus has 46 bytes for an address and its terminator.
+const MAX_ADDRESS_BYTES: usize = 45;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Name {
+    Host,
+    /// An IP address, or a short host name in its place.
+    Address,
+    Ipv4,
+    Ipv6,
+    Label,
+}
+
+impl Name {
+    /// Checks a value. The empty one means "none" and always passes.
+    pub fn check(self, text: &str) -> Result<(), &'static str> {
+        let has_only = |signs: &[u8]| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte));
+        match self {
+            _ if text.is_empty() => Ok(()),
+            Name::Host if text.len() > MAX_NAME_BYTES => Err("Hostnames must be less than 256 characters"),
+            Name::Host if !has_only(b"-.") => {
+                Err("Hostnames may only contain alphanumeric characters, hyphens or dots")
+            }
+            Name::Address if text.len() > MAX_ADDRESS_BYTES || !has_only(b"-._:") => {
+                Err("argument must be an IP address, or a host name of at most 45 characters")
+            }
+            Name::Ipv4 if text.parse::<Ipv4Addr>().is_err() => Err("Invalid IPv4 address"),
+            Name::Ipv6 if text.parse::<Ipv6Addr>().is_err() => Err("Invalid IPv6 address"),
+            Name::Label if text.len() > MAX_NAME_BYTES => Err("Announced names must be less than 256 characters"),
+            Name::Label if !has_only(b"-._:/") => Err("Announced name contained invalid character"),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn describe(self) -> &'static str {
+        match self {
+            Name::Host => "a host name",
+            Name::Address => "an IP address or a short host name",
+            Name::Ipv4 => "an IPv4 address",
+            Name::Ipv6 => "an IPv6 address",
+            Name::Label => "letters, digits and -._:/",
+        }
+    }
+}

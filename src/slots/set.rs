@@ -1,0 +1,93 @@
+//! A set of slots, as a bitmap.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use super::SLOTS;
+
+const WORDS: usize = SLOTS as usize / 64;
+
+/// Every slot passed to it is below [`SLOTS`].
+#[derive(Clone, PartialEq, Eq)]
+pub struct SlotSet(Box<[u64; WORDS]>);
+
+impl Default for SlotSet {
+    fn default() -> SlotSet {
+        SlotSet(Box::new([0; WORDS]))
+    }
+}
+
+impl SlotSet {
+    #[inline]
+    pub fn contains(&self, slot: u16) -> bool {
+        self.0[usize::from(slot / 64)] >> (slot % 64) & 1 == 1
+    }
+
+    pub fn insert(&mut self, slot: u16) {
+        self.0[usize::from(slot / 64)] |= 1 << (slot % 64);
+    }
+
+    pub fn remove(&mut self, slot: u16) {
+        self.0[usize::from(slot / 64)] &= !(1 << (slot % 64));
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| *word == 0)
+    }
+
+    /// In ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = u16> {
+        let used = (0..SLOTS).step_by(64).zip(self.0.iter()).filter(|(_, word)| **word != 0);
+        used.flat_map(|(first, _)| first..first + 64).filter(|slot| self.contains(*slot))
+    }
+
+    /// The longest runs of consecutive slots, in ascending order.
+    pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u16>> {
+        let mut slots = self.iter().peekable();
+        std::iter::from_fn(move || {
+            let first = slots.next()?;
+            let mut last = first;
+            while let Some(next) = slots.next_if_eq(&(last + 1)) {
+                last = next;
+            }
+            Some(first..=last)
+        })
+    }
+}
+
+impl Extend<u16> for SlotSet {
+    fn extend<I: IntoIterator<Item = u16>>(&mut self, slots: I) {
+        slots.into_iter().for_each(|slot| self.insert(slot));
+    }
+}
+
+impl FromIterator<u16> for SlotSet {
+    fn from_iter<I: IntoIterator<Item = u16>>(slots: I) -> SlotSet {
+        let mut set = SlotSet::default();
+        set.extend(slots);
+        set
+    }
+}
+
+impl fmt::Debug for SlotSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.ranges()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_cross_words_and_reach_the_last_slot() {
+        let mut set: SlotSet = (60..200).chain([0, SLOTS - 1]).collect();
+        set.remove(128);
+        assert_eq!(set.ranges().collect::<Vec<_>>(), [0..=0, 60..=127, 129..=199, 16383..=16383]);
+        assert_eq!(set.len(), 141);
+    }
+}
