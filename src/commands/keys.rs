@@ -152,7 +152,7 @@ fn access(command: &Command, spec: &KeySpec, args: &Args<'_>) -> KeyAccess {
     let overwrites = KeyAccess::OW.or(KeyAccess::UPDATE);
     let changes = KeyAccess::RW.or(KeyAccess::ACCESS).or(KeyAccess::UPDATE);
     if !spec.access.has(KeyAccess::VARIABLE_FLAGS) {
-        return spec.access;
+        return KeyAccess(spec.access.0 & !KeyAccess::INCOMPLETE.0);
     }
     match command.name {
         "set" if (3..args.len()).any(|i| args.is(i, "get")) => changes,

@@ -3,6 +3,7 @@
 //! Guarantee: whatever shows the arguments of a client's command to anybody (MONITOR, SLOWLOG, errors) takes a [`Shown`], and so cannot show
 //! a password. Where a command with passwords does not make sense, too much is hidden rather than too little.
 
+use super::generic::migrate;
 use super::{Command, Handler, Server};
 use crate::config;
 use crate::resp::Args;
@@ -23,6 +24,7 @@ impl<'a> Shown<'a> {
         let secret = match command.map(|command| (&command.handler, command.name)) {
             Some((Handler::Server(Server::Auth), _)) => (1..args.len()).collect(),
             Some((Handler::Server(Server::Hello), _)) => of_hello(args),
+            Some((Handler::Server(Server::Migrate), _)) => migrate::secrets(args),
             Some((Handler::Server(Server::Config), "set")) => of_config_set(args),
             Some((Handler::Server(Server::Acl), "setuser" | "getuser" | "deluser")) => (2..args.len()).collect(),
             // The command that is tried may be one with a password.

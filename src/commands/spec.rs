@@ -221,6 +221,7 @@ pub enum Server {
     FlushAll,
     FlushDb,
     Keys,
+    Migrate,
     RandomKey,
     Scan,
     SwapDb,
@@ -552,6 +553,8 @@ impl KeyAccess {
     pub const NOT_KEY: KeyAccess = KeyAccess(1 << 9);
     /// Ours, not printed: what is there changes, whatever else is said of the key. Redis says that XREADGROUP only reads.
     pub const CHANGED: KeyAccess = KeyAccess(1 << 10);
+    /// A client that goes by the specification alone may miss keys.
+    pub const INCOMPLETE: KeyAccess = KeyAccess(1 << 11);
 
     pub const fn or(self, other: KeyAccess) -> KeyAccess {
         KeyAccess(self.0 | other.0)
@@ -576,5 +579,6 @@ const ACCESS_NAMES: &[(KeyAccess, &str)] = &[
     (KeyAccess::INSERT, "insert"),
     (KeyAccess::DELETE, "delete"),
     (KeyAccess::NOT_KEY, "not_key"),
+    (KeyAccess::INCOMPLETE, "incomplete"),
     (KeyAccess::VARIABLE_FLAGS, "variable_flags"),
 ];

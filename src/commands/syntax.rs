@@ -178,6 +178,7 @@ fn symbol_name(word: &str) -> Option<&'static str> {
     match word {
         "*" => Some("auto-id"),
         "$" => Some("new-id"),
+        "\"\"" => Some("empty-string"),
         "=" => Some("equal"),
         "~" => Some("approximately"),
         _ => None,
@@ -446,6 +447,8 @@ const SPECIAL_KINDS: &[((&str, &str), Kind)] = &[
 
 /// What a choice is called, by what its alternatives begin with.
 const CHOICE_NAMES: &[(&str, &str)] = &[
+    ("AUTH|AUTH2", "authentication"),
+    ("key|\"\"", "key-selector"),
     ("NX|", "condition"),
     ("IFEQ|", "condition"),
     ("MNX|", "condition"),

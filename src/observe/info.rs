@@ -137,6 +137,8 @@ pub struct StatGauges {
     pub pubsub_shard_channels: u64,
     /// Keys that clients of a writable replica have written and that it expires itself.
     pub own_expiries: u64,
+    /// Open links to targets of MIGRATE.
+    pub migrate_links: u64,
     /// Client-side caching: keys remembered, readers of them, prefixes listened to.
     pub tracking_keys: u64,
     pub tracking_items: u64,

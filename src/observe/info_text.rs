@@ -272,7 +272,7 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "pubsubshard_channels": "{}", gauges.pubsub_shard_channels;
         "latest_fork_usec": "0";
         "total_forks": "0";
-        "migrate_cached_sockets": "0";
+        "migrate_cached_sockets": "{}", gauges.migrate_links;
         "slave_expires_tracked_keys": "{}", gauges.own_expiries;
         "active_defrag_hits": "0";
         "active_defrag_misses": "0";

@@ -61,6 +61,7 @@ impl Needs {
                 | Server::Info
                 | Server::Keys
                 | Server::Memory
+                | Server::Migrate
                 | Server::RandomKey
                 | Server::Scan
                 | Server::SwapDb,

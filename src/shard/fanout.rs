@@ -12,6 +12,7 @@ use std::rc::Rc;
 use super::barrier::NOBODY;
 use super::control::Control;
 use super::message::Job;
+use super::transactions::cross_core::Work;
 use super::{Message, Shard, ShardIo};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
@@ -21,10 +22,12 @@ use crate::journal::log::LogBlock;
 use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
+use crate::runtime::task::Sender;
 use crate::runtime::{Core, SocketId};
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
 use crate::slots::SlotMap;
+use crate::transaction::checkout::Plan;
 use crate::transaction::locks::{Claims, Mode};
 
 pub const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
@@ -141,11 +144,31 @@ impl Call {
 
     /// Locks all keys of all cores, if the node's state then allows the command. What it returns is for [`Call::unlock`].
     pub async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
+        self.lock(|shard, io, sender| shard.lock_all(io, self.socket, mode, self.traits, sender)).await
+    }
+
+    /// The same for some keys, exclusively. Their entries stay on their cores.
+    pub async fn lock_keys(&self, keys: impl ExactSizeIterator<Item = &[u8]>) -> Result<Option<usize>, Error> {
+        if keys.len() == 0 {
+            return Ok(None);
+        }
+        let mut plan = Plan::new(&self.slots(), self.socket);
+        let begin = |shard: &mut Shard, io: &mut ShardIo, sender| {
+            keys.for_each(|key| plan.lock(shard.data.keyspace.hasher().hash(key)));
+            shard.begin(io, plan, Work::Task { socket: self.socket, sender, traits: self.traits });
+        };
+        self.lock(begin).await
+    }
+
+    async fn lock(
+        &self,
+        begin: impl FnOnce(&mut Shard, &mut ShardIo, Sender<Result<usize, Error>>),
+    ) -> Result<Option<usize>, Error> {
         if self.locked {
             return Ok(None);
         }
         let (sender, receiver) = self.core.tasks.oneshot();
-        self.here(|shard, io| shard.lock_all(io, self.socket, mode, self.traits, sender));
+        self.here(|shard, io| begin(shard, io, sender));
         let lock = receiver.await.transpose()?;
         let allowed = self.here(|shard, _| shard.guard(self.traits));
         if allowed.is_err() {
@@ -154,7 +177,7 @@ impl Call {
         allowed.map(|()| lock)
     }
 
-    /// Ends what [`Call::lock_all`] began.
+    /// Ends what [`Call::lock_all`] or [`Call::lock_keys`] began.
     pub fn unlock(&self, lock: Option<usize>) {
         if let Some(transaction) = lock {
             self.here(|shard, io| shard.end_transaction(io, transaction));

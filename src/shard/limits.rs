@@ -79,6 +79,14 @@ pub const GATHER_TICKS: u32 = 4;
 /// it, whose `proto-max-bulk-len` may be another.
 pub const MAX_STRING_BYTES: u64 = crate::resp::parser::MAX_BULK_BYTES;
 
+/// RESTORE commands that MIGRATE serialises in one turn of a core. It goes on when the target has answered them.
+pub const MIGRATE_BATCH_BYTES: usize = 1 << 20;
+/// The longest reply of a target of MIGRATE. A longer one is an I/O error.
+pub const MIGRATE_REPLY_BYTES: usize = 4096;
+/// Idle links to such targets that a core keeps, and for how long. Beyond that the least recently used one is closed.
+pub const MIGRATE_CACHED_LINKS: usize = 64;
+pub const MIGRATE_LINK_IDLE: Duration = Duration::from_secs(10);
+
 /// How long a script runs before its core serves others.
 pub const SCRIPT_SLICE: Duration = Duration::from_millis(1);
 /// From when on SCRIPT KILL takes a script for one that is meant, if `busy-reply-threshold` is not lower.

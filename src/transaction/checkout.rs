@@ -213,6 +213,11 @@ impl Plan {
         self.part(self.slots.core_of(hash.slot)).key(db, hash, key, true);
     }
 
+    /// The exclusive lock of a key whose entry stays with its owner.
+    pub fn lock(&mut self, hash: KeyHash) {
+        self.part(self.slots.core_of(hash.slot)).claims.add(lock_key(hash), Mode::Exclusive);
+    }
+
     /// Everything on a core.
     pub fn all_of(&mut self, shard: usize, mode: Mode) {
         self.part(shard).claims.add_all(mode);

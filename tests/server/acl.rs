@@ -183,7 +183,7 @@ fn passwords_are_shown_nowhere() {
 #[test]
 fn users_survive_a_restart() {
     for (directives, save) in
-        [("user gone on\nuser u -migrate\n", "CONFIG REWRITE"), ("aclfile users.acl\n", "ACL SAVE")]
+        [("user gone on\nuser u -client|import-source\n", "CONFIG REWRITE"), ("aclfile users.acl\n", "ACL SAVE")]
     {
         let launch = Launch::basalt().config("node.conf", directives);
         let dir = launch.shared_dir();

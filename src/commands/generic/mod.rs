@@ -3,8 +3,10 @@
 //! - here: existence, type, removal, renaming and moving, OBJECT, MEMORY USAGE
 //! - `expire`: the EXPIRE and TTL families
 //! - `transfer`: COPY, DUMP, RESTORE
+//! - `migrate`: the arguments of MIGRATE
 
 mod expire;
+pub mod migrate;
 mod transfer;
 
 pub use expire::{expire, expireat, expiretime, persist, pexpire, pexpireat, pexpiretime, pttl, ttl};

@@ -27,6 +27,22 @@ const STORED: KeySpec = KeySpec::new(BeginSearch::Unknown, FindKeys::Unknown, OW
     .found_by(sort::stored)
     .notes("The key behind `STORE`, which may stand anywhere.");
 
+const MIGRATED: &[KeySpec] = &[
+    KeySpec::one(3, RW_ACCESS_DELETE).found_by(generic::migrate::single_key),
+    KeySpec::new(
+        BeginSearch::Keyword("KEYS", -2),
+        FindKeys::Range { last: -1, step: 1, limit: 0 },
+        RW_ACCESS_DELETE.or(KeyAccess::INCOMPLETE),
+    )
+    .found_by(generic::migrate::listed_keys),
+];
+
+const RESTORE: Command = command("restore", -4, generic::restore)
+    .syntax("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
+    .flags(WRITE_OOM)
+    .acl(Acl::KEYSPACE.or(Acl::DANGEROUS))
+    .keys(&[first(OW_UPDATE)]);
+
 pub const COMMANDS: &[Command] = &[
     command("copy", -3, generic::copy)
         .about(
@@ -87,6 +103,13 @@ pub const COMMANDS: &[Command] = &[
         .flags(Flags::BLOCKING.or(Flags::BARRIER))
         .acl(Acl::CONNECTION)
         .tips(&[ALL_SHARDS, "response_policy:agg_min"]),
+    Command::new("migrate", -6, Group::Generic, Handler::Server(Server::Migrate))
+        .about("2.6.0", SERIALIZE, "Moves or copies keys to another node.")
+        .syntax(r#"host port <key | ""> destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]]"#)
+        .flags(WRITE.or(Flags::MOVABLEKEYS).or(Flags::BARRIER))
+        .acl(Acl::KEYSPACE.or(Acl::DANGEROUS))
+        .keys(MIGRATED)
+        .tips(&[RANDOM]),
     command("move", 3, generic::move_)
         .about("1.0.0", CONSTANT, "Moves a key to another database.")
         .syntax("key db")
@@ -156,12 +179,10 @@ pub const COMMANDS: &[Command] = &[
         .syntax("key newkey")
         .flags(WRITE_FAST)
         .keys(&[first(RW_ACCESS_DELETE), KeySpec::one(2, OW_INSERT)]),
-    command("restore", -4, generic::restore)
-        .about("2.6.0", SERIALIZE, "Creates a key from what DUMP returned.")
-        .syntax("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
-        .flags(WRITE_OOM)
-        .acl(Acl::KEYSPACE.or(Acl::DANGEROUS))
-        .keys(&[first(OW_UPDATE)]),
+    RESTORE.about("2.6.0", SERIALIZE, "Creates a key from what DUMP returned."),
+    Command { name: "restore-asking", group: Group::Server, ..RESTORE }
+        .about("3.0.0", SERIALIZE, "RESTORE into a slot that is being imported, as MIGRATE sends it in a cluster.")
+        .flags(Flags::ASKING.or(Flags::SYSCMD)),
     server("scan", -2, Server::Scan)
         .about(
             "2.8.0",

@@ -193,9 +193,12 @@ fn every_entry_is_complete() {
             Handler::Data(_) => {
                 assert!(!command.keys.is_empty() || name.ends_with("|help") || name == "pfselftest", "{name}");
             }
-            // WATCH and scripts name keys without being functions over them.
+            // MIGRATE, WATCH and scripts name keys without being functions over them.
             Handler::Server(_) => {
-                assert!(has_no_keys(command) || name == "watch" || command.group == Group::Scripting, "{name}")
+                assert!(
+                    has_no_keys(command) || ["migrate", "watch"].contains(&&*name) || command.group == Group::Scripting,
+                    "{name}"
+                )
             }
         }
         let last = command.subcommands.last();
@@ -224,7 +227,7 @@ fn order_within_a_pipeline() {
     let expected = [
         &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin", "xread", "xreadgroup"]
             [..],
-        &["sort", "sort_ro", "watch", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"],
+        &["migrate", "sort", "sort_ro", "watch", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"],
     ];
     assert_eq!(with_keys, expected.concat());
 }

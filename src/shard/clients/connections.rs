@@ -29,6 +29,7 @@ pub(super) const REFUSED_PROTECTED: &[u8] = b"-DENIED Redis is running in protec
 impl Shard {
     pub fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
         match event {
+            _ if self.migrate_pool.owns(&event) => self.migrate_pool.on_event(io, event),
             Event::Received { socket, data } => self.on_received(io, socket, data),
             Event::SentPart { socket, bytes, held } => self.on_sent_part(socket, bytes, held),
             Event::Sent { socket, buffer, bytes } => self.on_sent(socket, buffer, bytes),
@@ -42,7 +43,7 @@ impl Shard {
                 warn!("Accepting a connection failed: {error}. Raise the limit of open files if there are too many.");
             }
             Event::Connected { socket, .. } => self.on_handshake_done(io, socket),
-            Event::Readable { .. } => {}
+            Event::Readable { .. } => self.migrate_pool.on_event(io, event),
         }
     }
 

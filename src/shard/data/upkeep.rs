@@ -121,6 +121,7 @@ impl Shard {
         self.tend_tracking();
         self.check_tls_files();
         self.scripts.tend();
+        self.migrate_pool.tend(io);
         self.set_timer();
         // What the sweep found leaves in the next tick.
         io.tick_again();

@@ -51,6 +51,7 @@ struct Report {
     tracked_items: usize,
     own_expiries: usize,
     lua_bytes: usize,
+    migrate_links: usize,
 }
 
 pub async fn info(call: Rc<Call>) -> Result<Out, Error> {
@@ -137,6 +138,7 @@ impl Shard {
             tracking_clients: self.caching.clients,
             tracked_keys: self.caching.table.keys(),
             tracked_items: self.caching.table.items(),
+            migrate_links: self.migrate_pool.open_links(),
             lua_bytes: self.scripts.memory_bytes(),
             own_expiries: self.data.own_expiries.len(),
         };
@@ -208,6 +210,7 @@ impl Shard {
                 pubsub_patterns: self.pubsub.registry.names(Kind::Pattern).len() as u64,
                 pubsub_shard_channels: self.pubsub.registry.names(Kind::ShardChannel).len() as u64,
                 own_expiries: total(|report| report.own_expiries as u64),
+                migrate_links: total(|report| report.migrate_links as u64),
                 tracking_keys: total(|report| report.tracked_keys as u64),
                 tracking_items: total(|report| report.tracked_items as u64),
                 // Every core knows all of them.

@@ -11,6 +11,7 @@ mod hotkeys;
 mod info;
 mod keys;
 mod logs;
+mod migrate;
 mod monitor;
 mod pubsub;
 mod replication;
@@ -23,6 +24,7 @@ mod tracking;
 
 pub(super) use pubsub::is_for_subscribers;
 
+pub(super) use migrate::MigratePool;
 pub(super) use monitor::Monitors;
 pub(super) use session::write_time;
 
@@ -127,6 +129,7 @@ impl Shard {
             Server::FlushAll => self.start_call(client, id, args, keys::flush_all),
             Server::FlushDb => self.start_call(client, id, args, keys::flush_db),
             Server::Keys => self.start_call(client, id, args, keys::keys),
+            Server::Migrate => self.start_call(client, id, args, migrate::migrate),
             Server::RandomKey => self.start_call(client, id, args, keys::random_key),
             Server::Scan => self.start_call(client, id, args, keys::scan),
             Server::Cluster => self.start_call(client, id, args, move |call| cluster::cluster(call, id)),
@@ -199,6 +202,7 @@ pub(super) async fn run_task(call: Rc<Call>, id: CommandId) -> Option<Result<Out
         Server::Info => info::info(call).await,
         Server::Keys => keys::keys(call).await,
         Server::Memory => info::memory(call, id).await,
+        Server::Migrate => migrate::migrate(call).await,
         Server::RandomKey => keys::random_key(call).await,
         Server::Scan => keys::scan(call).await,
         Server::SlowLog => logs::slowlog(call, id).await,

@@ -1,0 +1,98 @@
+//! The arguments of MIGRATE. `shard/server/migrate/` runs it.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::commands::Error;
+use crate::commands::keys::KeyRange;
+use crate::commands::options::int;
+use crate::resp::Args;
+
+const KEY: usize = 3;
+const FIRST_OPTION: usize = 6;
+/// In place of a timeout that is not positive.
+const DEFAULT_TIMEOUT_MS: u64 = 1000;
+
+const KEY_AND_KEYS: Error =
+    Error::text("ERR When using MIGRATE KEYS option, the key argument must be set to the empty string");
+
+/// One option; ranges are of argument indices.
+enum Clause {
+    Copy,
+    Replace,
+    Auth(Range<usize>),
+    Keys(Range<usize>),
+    /// Everything from a word on that is no option, or lacks its values.
+    Invalid(Range<usize>),
+}
+
+fn clauses(args: &Args<'_>) -> impl Iterator<Item = Clause> {
+    let (mut next, end) = (FIRST_OPTION, args.len());
+    std::iter::from_fn(move || {
+        let at = next;
+        let clause;
+        (clause, next) = match end.saturating_sub(at) {
+            0 => return None,
+            _ if args.is(at, "copy") => (Clause::Copy, at + 1),
+            _ if args.is(at, "replace") => (Clause::Replace, at + 1),
+            _ if args.is(at, "keys") => (Clause::Keys(at + 1..end), end),
+            2.. if args.is(at, "auth") => (Clause::Auth(at + 1..at + 2), at + 2),
+            3.. if args.is(at, "auth2") => (Clause::Auth(at + 1..at + 3), at + 3),
+            _ => (Clause::Invalid(at..end), end),
+        };
+        Some(clause)
+    })
+}
+
+/// MIGRATE host port <key | ""> destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]]
+pub struct Options {
+    /// Of the target, which checks it.
+    pub database: i64,
+    /// The longest time without progress.
+    pub timeout: Duration,
+    pub copy: bool,
+    pub replace: bool,
+    /// Indices of the arguments for the target's AUTH; empty without any.
+    pub credentials: Range<usize>,
+    /// Indices of the keys.
+    pub keys: Range<usize>,
+}
+
+impl Options {
+    pub fn parse(args: &Args<'_>) -> Result<Options, Error> {
+        let (mut copy, mut replace, mut credentials, mut keys) = (false, false, 0..0, KEY..KEY + 1);
+        for clause in clauses(args) {
+            match clause {
+                Clause::Copy => copy = true,
+                Clause::Replace => replace = true,
+                Clause::Auth(range) => credentials = range,
+                Clause::Keys(range) if args.get(KEY).is_empty() => keys = range,
+                Clause::Keys(_) => return Err(KEY_AND_KEYS),
+                Clause::Invalid(_) => return Err(Error::Syntax),
+            }
+        }
+        let timeout_ms = u64::try_from(int(args.get(5))?).ok().filter(|ms| *ms > 0).unwrap_or(DEFAULT_TIMEOUT_MS);
+        let (database, timeout) = (int(args.get(4))?, Duration::from_millis(timeout_ms));
+        Ok(Options { database, timeout, copy, replace, credentials, keys })
+    }
+}
+
+/// The key of a call without KEYS.
+pub fn single_key(args: &Args<'_>) -> Option<KeyRange> {
+    (!matches!(clauses(args).last(), Some(Clause::Keys(_)))).then(|| KeyRange::one(KEY))
+}
+
+/// The keys behind KEYS.
+pub fn listed_keys(args: &Args<'_>) -> Option<KeyRange> {
+    let Clause::Keys(keys) = clauses(args).last()? else { return None };
+    KeyRange::row(keys).filter(|_| args.get(KEY).is_empty())
+}
+
+/// Indices of credentials, and of what may have been meant as such, ascending.
+pub fn secrets(args: &Args<'_>) -> Vec<usize> {
+    let hidden = clauses(args).flat_map(|clause| match clause {
+        Clause::Auth(range) | Clause::Invalid(range) => range,
+        Clause::Copy | Clause::Replace | Clause::Keys(_) => 0..0,
+    });
+    hidden.collect()
+}

@@ -1,0 +1,209 @@
+//! MIGRATE: a task on the client's core locks the keys, sends them to the target as RESTORE commands, and deletes those that the target has taken.
+//!
+//! Guarantees
+//! - the keys are locked from before they are read until their DEL is in the log; all other keys are served meanwhile
+//! - a key is deleted only after the target has answered its RESTORE with OK; after an I/O error it may be on both nodes
+//! - no key is sent before the target has accepted AUTH and SELECT
+//! - at most [`MIGRATE_BATCH_BYTES`] and one value are serialised at a time
+
+mod pool;
+
+pub use pool::MigratePool;
+
+use std::rc::Rc;
+use std::time::Duration;
+use std::vec;
+
+use self::pool::{Endpoint, Failure, Lease, Pipeline, Replies};
+use crate::commands::generic::migrate::Options;
+use crate::commands::{Error, Outcome};
+use crate::keyspace::EventClass;
+use crate::rdb::{self, Compression};
+use crate::resp::{Out, OwnedArgs};
+use crate::shard::Shard;
+use crate::shard::fanout::{Call, SHUTTING_DOWN, written};
+use crate::shard::limits::MIGRATE_BATCH_BYTES;
+use crate::types::numbers::parse_u64;
+
+type Key = Vec<u8>;
+
+pub async fn migrate(call: Rc<Call>) -> Result<Out, Error> {
+    let args = call.args();
+    let options = Options::parse(&args)?;
+    let keys = options.keys.clone().map(|at| args.get(at));
+    let lock = call.lock_keys(keys.clone()).await?;
+    let mut transfer = Transfer { call: &call, options, lease: None, restored: Vec::new(), refusal: None };
+    let sent = transfer.send_all(by_core(&call, keys)).await;
+    let Transfer { options, lease, restored, refusal, .. } = transfer;
+    if let Some(lease) = lease {
+        call.here(|shard, io| shard.migrate_pool.release(io, lease));
+    }
+    let deleted = if options.copy { Ok(()) } else { delete(&call, &restored).await };
+    call.unlock(lock);
+    refusal.map_or(sent, Err).and(deleted)?;
+    written(call.proto, |out| {
+        out.simple(if restored.is_empty() { "NOKEY" } else { "OK" });
+        Ok(())
+    })
+}
+
+/// The cores that own any of `keys`, each with its own.
+fn by_core<'a>(call: &Call, keys: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<Key>)> {
+    let slots = call.slots();
+    let mut owned = vec![Vec::new(); slots.cores()];
+    keys.for_each(|key| owned[slots.core_of_key(key)].push(key.to_vec()));
+    owned.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()).collect()
+}
+
+struct Transfer<'a> {
+    call: &'a Call,
+    options: Options,
+    /// The link, from the first key on that exists.
+    lease: Option<Lease>,
+    /// The keys that the target has taken.
+    restored: Vec<Key>,
+    /// The first error that the target has answered a RESTORE with. The other keys are sent regardless.
+    refusal: Option<Error>,
+}
+
+/// Keys with their RESTORE commands.
+#[derive(Default)]
+struct Batch {
+    keys: Vec<Key>,
+    commands: Pipeline,
+}
+
+impl Transfer<'_> {
+    async fn send_all(&mut self, keys: Vec<(usize, Vec<Key>)>) -> Outcome {
+        let (database, replace) = (self.call.database, self.options.replace);
+        for (core, keys) in keys {
+            let mut keys = keys.into_iter();
+            while keys.len() > 0 {
+                let dumped = self.call.on(core, move |shard, _| (shard.dump_keys(database, &mut keys, replace), keys));
+                let batch;
+                (batch, keys) = dumped.await.ok_or(SHUTTING_DOWN)?;
+                if !batch.keys.is_empty() {
+                    self.send(batch).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, batch: Batch) -> Outcome {
+        let replies = loop {
+            match self.try_send(&batch.commands).await {
+                // Each round closes one cached link, and a new one is never stale.
+                Ok(Replies { failure: Some(Failure::Stale), .. }) => self.lease = None,
+                replies => break replies?,
+            }
+        };
+        for (key, outcome) in batch.keys.into_iter().zip(replies.outcomes) {
+            match outcome {
+                Ok(()) => self.restored.push(key),
+                Err(error) => drop(self.refusal.get_or_insert(error)),
+            }
+        }
+        replies.failure.map_or(Ok(()), |failure| Err(failure.error()))
+    }
+
+    /// Sends `commands`, after AUTH and SELECT where the link needs them.
+    async fn try_send(&mut self, commands: &Pipeline) -> Result<Replies, Error> {
+        let (call, options) = (self.call, &self.options);
+        if let Some(lease) = &self.lease {
+            return exchange(call, lease, commands, options.timeout).await;
+        }
+        let endpoint = endpoint(call, options).ok_or(Failure::Connecting.error())?;
+        let lease = self.lease.insert(call.here(|shard, io| shard.migrate_pool.lease(io, &shard.config, endpoint)));
+        let preamble = preamble(call, options, lease.database.take());
+        if !preamble.is_empty() {
+            let Replies { outcomes, failure } = exchange(call, lease, &preamble, options.timeout).await?;
+            outcomes.into_iter().collect::<Outcome>()?;
+            if failure.is_some() {
+                return Ok(Replies { outcomes: Vec::new(), failure });
+            }
+        }
+        lease.database = Some(options.database);
+        exchange(call, lease, commands, options.timeout).await
+    }
+}
+
+/// `None` if the arguments are no host and port.
+fn endpoint(call: &Call, options: &Options) -> Option<Endpoint> {
+    let args = call.args();
+    Some(Endpoint {
+        host: str::from_utf8(args.get(1)).ok()?.to_owned(),
+        port: parse_u64(args.get(2))?.try_into().ok()?,
+        uses_tls: call.here(|shard, _| shard.config.tls_cluster),
+        authenticates: !options.credentials.is_empty(),
+    })
+}
+
+fn preamble(call: &Call, options: &Options, selected: Option<i64>) -> Pipeline {
+    let (args, mut commands) = (call.args(), Pipeline::default());
+    if !options.credentials.is_empty() {
+        let credentials = options.credentials.clone().map(|at| args.get(at));
+        commands.push(&[&b"AUTH"[..]].into_iter().chain(credentials).collect::<Vec<_>>());
+    }
+    if selected != Some(options.database) {
+        commands.push(&[b"SELECT", options.database.to_string().as_bytes()]);
+    }
+    commands
+}
+
+async fn exchange(call: &Call, lease: &Lease, commands: &Pipeline, timeout: Duration) -> Result<Replies, Error> {
+    let (sender, receiver) = call.core.tasks.oneshot();
+    call.here(|shard, io| shard.migrate_pool.send(io, lease, commands, timeout, sender));
+    receiver.await.ok_or(SHUTTING_DOWN)
+}
+
+/// Deletes locked keys, and propagates that as one DEL.
+async fn delete(call: &Call, keys: &[Key]) -> Outcome {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let (database, author) = (call.database, (call.here(|shard, _| shard.id), call.socket));
+    let keys = keys.iter().map(Vec::as_slice);
+    for (core, keys) in by_core(call, keys.clone()) {
+        let deleted = call.on(core, move |shard, io| {
+            shard.delete_migrated(database, &keys);
+            shard.process_key_changes(io, Some(author));
+        });
+        deleted.await.ok_or(SHUTTING_DOWN)?;
+    }
+    let command: OwnedArgs = [&b"DEL"[..]].into_iter().chain(keys).collect();
+    call.here(|shard, _| shard.log_for_call(call, |shard| shard.log_command(database, &command.args())));
+    Ok(())
+}
+
+impl Shard {
+    /// Takes keys off `keys` until a batch is full. Those that do not exist are left out.
+    fn dump_keys(&mut self, database: usize, keys: &mut vec::IntoIter<Key>, replace: bool) -> Batch {
+        let name: &[u8] = if self.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
+        let (compression, now_ms) = (Compression::from_directive(self.config.rdbcompression), self.now_ms);
+        let mut view = self.data.view(database, now_ms, false);
+        let mut batch = Batch::default();
+        while batch.commands.bytes() < MIGRATE_BATCH_BYTES
+            && let Some(key) = keys.next()
+        {
+            let Some(taken) = view.exists(&key).then(|| view.copy(&key)).flatten() else { continue };
+            // Relative, since the target's clock may differ; 0 stands for no expiry.
+            let ttl_ms = taken.expire_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms).max(1)).to_string();
+            let payload = rdb::dump(&taken.value, compression);
+            let words = [name, &key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
+            batch.commands.push(if replace { &words } else { &words[..4] });
+            batch.keys.push(key);
+        }
+        batch
+    }
+
+    fn delete_migrated(&mut self, database: usize, keys: &[Key]) {
+        for key in keys {
+            let mut view = self.data.view(database, self.now_ms, false);
+            if view.discard(key) {
+                view.event(key, EventClass::Generic, "del");
+                self.data.changes += 1;
+            }
+        }
+    }
+}
