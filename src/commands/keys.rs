@@ -58,9 +58,11 @@ pub const fn single_key(command: &Command) -> Option<u8> {
 
 /// The keys that `spec` names; `None` when its option does not occur, its count is zero, or what it names are no keys.
 pub fn key_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
-    if spec.access.has(KeyAccess::NOT_KEY) {
-        return Ok(None);
-    }
+    if spec.access.has(KeyAccess::NOT_KEY) { Ok(None) } else { named_range(spec, args) }
+}
+
+#[inline]
+fn named_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
     let begin = match (spec.parser, spec.begin) {
         (Some(parser), _) => return Ok(parser(args)),
         (None, BeginSearch::Index(index)) => index as usize,
@@ -112,6 +114,17 @@ pub fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut(usize)
         }
     }
     Ok(())
+}
+
+/// Calls `f` with the index of each argument by whose slot a cluster routes the command: keys, shard channels and cursors. Invalid arguments are
+/// the handler's to refuse.
+#[inline]
+pub fn for_each_routed(command: &Command, args: &Args<'_>, f: impl FnMut(usize)) {
+    // Its first cursor names no slot yet.
+    if command.name == "clusterscan" && args.is(1, "0") {
+        return;
+    }
+    command.keys.iter().filter_map(|spec| named_range(spec, args).ok()?).flat_map(KeyRange::indices).for_each(f);
 }
 
 /// What [`keys`] returns.

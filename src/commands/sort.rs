@@ -15,6 +15,7 @@ use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::{EventClass, Held, KeyView, ValueRef};
 use crate::resp::{Args, Writer};
+use crate::slots::{slot_of, slot_of_pattern};
 use crate::types::hash::{self, Hash};
 use crate::types::list::{self, List, Side};
 use crate::types::numbers::parse_f64;
@@ -184,6 +185,21 @@ pub fn option_with_pattern(name: &str, args: &Args<'_>) -> Option<&'static str> 
     }
     let query = Query::of(name, args).ok()?;
     if matches!(query.by, By::Value(_)) { Some("BY") } else { (!query.gets.is_empty()).then_some("GET") }
+}
+
+/// In a cluster, patterns may only form keys in the slot of the sorted one.
+pub fn check_slots(name: &str, args: &Args<'_>) -> Outcome {
+    if !matches!(name, "sort" | "sort_ro") {
+        return Ok(());
+    }
+    let Ok(query) = Query::of(name, args) else { return Ok(()) };
+    let leaves =
+        |pattern: &Pattern| slot_of_pattern(&[&pattern.before, &b"*"[..]].concat()) != Some(slot_of(args.get(1)));
+    let by = query.by().filter(|by| leaves(by)).map(|_| "BY");
+    let Some(option) = by.or(query.gets().any(leaves).then_some("GET")) else { return Ok(()) };
+    Err(Error::with(format!(
+        "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
+    )))
 }
 
 /// The key that SORT stores to.

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::Routing;
 use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::keyspace::KeyHash;
@@ -30,6 +31,7 @@ pub struct Origin {
     pub tracks: bool,
     /// Whether it comes from this node's primary.
     pub applied: bool,
+    pub routing: Routing,
 }
 
 /// One command on its way to the core that owns its keys.
@@ -205,6 +207,7 @@ mod tests {
             proto: Proto::Resp2,
             touches: true,
             tracks: false,
+            routing: Routing::default(),
             applied: false,
         };
         let frames: [&[u8]; 2] = [b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2\r\n12\r\n", b"*2\r\n$3\r\nGET\r\n$1\r\nb\r\n"];

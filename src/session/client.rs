@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Instant;
 
-use super::Session;
 use super::batch::Origin;
 use super::limits::{REPLIES_WAITING, REQUESTED_BYTES};
 use super::multi::{Multi, Running};
 use super::reply_queue::Replies;
+use super::{Routing, Session};
 use crate::acl::Users;
 use crate::base::memory::Uncounted;
 use crate::commands::blocking::AtTimeout;
@@ -231,6 +231,8 @@ pub struct Client {
     pub tracking: Option<Box<Settings>>,
     /// The keys that its next command reads are to be remembered.
     pub tracks: bool,
+    /// Of its latest command, in cluster mode.
+    pub routing: Routing,
     /// It has sent a command that writes, so WAIT has something to wait for.
     pub wrote: bool,
     /// It is gone, and stays only until its block has run.
@@ -248,6 +250,7 @@ impl Client {
         session: Session,
         now_ms: u64,
     ) -> Client {
+        let is_ipv6 = ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_ipv6());
         let about = About {
             ends,
             unix_path,
@@ -288,6 +291,7 @@ impl Client {
             subscribed: false,
             tracking: None,
             tracks: false,
+            routing: Routing::default().with(Routing::IPV6, is_ipv6),
             wrote: false,
             leaving: false,
             leaves: None,
@@ -310,8 +314,16 @@ impl Client {
             proto: self.session.proto,
             touches: !self.session.no_touch,
             tracks: self.tracks,
+            routing: self.routing,
             applied: self.session.modes.applies,
         }
+    }
+
+    /// Fixes how the command that has just arrived is routed, however long it waits.
+    #[inline]
+    pub fn begin_routing(&mut self) {
+        self.routing =
+            self.routing.with(Routing::ASKING, self.session.asking).with(Routing::READ_ONLY, self.session.read_only);
     }
 
     /// Where the reply to its next command will begin.

@@ -38,6 +38,28 @@ impl Modes {
     }
 }
 
+/// What the redirection of a command depends on in cluster mode. It travels with the command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Routing(u8);
+
+impl Routing {
+    pub const ASKING: Routing = Routing(1);
+    pub const READ_ONLY: Routing = Routing(1 << 1);
+    /// Of the client's connection: they decide which address of another node it is told.
+    pub const TLS: Routing = Routing(1 << 2);
+    pub const IPV6: Routing = Routing(1 << 3);
+
+    #[inline]
+    pub fn has(self, flag: Routing) -> bool {
+        self.0 & flag.0 != 0
+    }
+
+    #[inline]
+    pub fn with(self, flag: Routing, on: bool) -> Routing {
+        Routing(self.0 & !flag.0 | if on { flag.0 } else { 0 })
+    }
+}
+
 pub struct Session {
     pub database: usize,
     pub proto: Proto,
@@ -52,6 +74,8 @@ pub struct Session {
     pub no_touch: bool,
     /// READONLY: a replica does not redirect its reads.
     pub read_only: bool,
+    /// ASKING: the next command, or MULTI block, may use a slot that is being imported.
+    pub asking: bool,
     /// How the commands to come are answered.
     pub reply_mode: ReplyMode,
     pub modes: Modes,
@@ -70,6 +94,7 @@ impl Session {
             no_evict: false,
             no_touch: false,
             read_only: false,
+            asking: false,
             reply_mode: ReplyMode::On,
             modes: Modes::default(),
         }
@@ -80,6 +105,11 @@ impl Session {
         let mut session = Session { logged_in: users.are_open(), ..Session::internal() };
         session.set_user(users.default_user().clone(), users.are_open());
         session
+    }
+
+    /// A command has been answered.
+    pub fn end_asking(&mut self) {
+        self.asking &= self.modes.in_multi;
     }
 
     pub fn log_in(&mut self, user: Rc<User>) {

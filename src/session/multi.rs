@@ -83,6 +83,8 @@ pub struct Running {
     pub fetches: bool,
     /// The keys of the commands before this one have been fetched, or are on this core.
     pub fetched: usize,
+    /// It has not begun: its keys are fetched to see which of them are present in an open slot.
+    pub is_probing: bool,
     pub started: u64,
     /// Messages that the client is given behind the reply.
     pub later: Out,

@@ -4,6 +4,7 @@ use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::{Command, Ctx, Flags, Outcome, keys};
 use crate::keyspace::KeyHash;
 use crate::resp::{Args, Proto};
+use crate::session::Routing;
 use crate::session::client::Client;
 
 /// A data command about to run.
@@ -18,6 +19,7 @@ pub(super) struct Call {
     pub tracks: bool,
     /// Whether it comes from this node's primary.
     pub applied: bool,
+    pub routing: Routing,
     /// Of its single key, if that was computed already.
     pub hash: Option<KeyHash>,
     /// Keys of other cores are at hand.
@@ -38,6 +40,7 @@ impl Call {
             touches,
             tracks: client.tracks,
             applied: client.session.modes.applies,
+            routing: client.routing,
             hash: None,
             visiting: false,
             blocks: false,

@@ -306,6 +306,9 @@ impl Shard {
             }
         }
         if self.gates.any() {
+            if self.gates.cluster {
+                return self.execute_in_cluster(io, client, id, command, args, known);
+            }
             return self.execute_gated(io, client, id, command, args, known);
         }
         self.execute_command(io, client, id, command, args, known)
@@ -436,10 +439,8 @@ impl Shard {
         // All of a block's replies are one.
         let most_bytes =
             if self.data.log.is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.most_reply_bytes);
-        // Not within a block: it was looked at as a whole, and room was made before it, as in Redis; what it writes down may be ordered behind what
-        // other clients do meanwhile to keys that it does not name.
-        let looks = (self.gates.guarded | self.gates.memory_limit) && !self.data.log.is_in_block();
-        let refused = if looks { self.admit(id, applied) } else { Ok(()) };
+        let looks = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
+        let refused = if looks { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
         // For a replica's primary time stands still: also in what a reading command keeps in a value. A write of a client, where the replica takes any
         // or a pause came too late for it, is as any other.

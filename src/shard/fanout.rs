@@ -24,6 +24,7 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, SocketId};
+use crate::session::Routing;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
 use crate::slots::SlotMap;
@@ -40,6 +41,9 @@ pub struct Call {
     pub proto: Proto,
     /// Whether it counts as an access to its keys.
     pub touches: bool,
+    /// It comes from the primary's stream or from the node's files.
+    pub applied: bool,
+    pub routing: Routing,
     pub client_id: u64,
     pub socket: SocketId,
     /// It is part of a MULTI block, which holds all locks that it needs.
@@ -63,6 +67,8 @@ impl Call {
             database: origin.database.into(),
             proto: origin.proto,
             touches: origin.touches,
+            applied: origin.applied,
+            routing: origin.routing,
             client_id: 0,
             socket: NOBODY,
             locked: true,
@@ -375,6 +381,8 @@ impl Shard {
             database: client.session.database,
             proto: client.session.proto,
             touches: self.touches(client, id),
+            applied: client.session.modes.applies,
+            routing: client.routing,
             client_id: client.id,
             socket: client.socket,
             locked: client.session.modes.in_block,

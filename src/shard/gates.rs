@@ -4,6 +4,7 @@
 
 use tracing::warn;
 
+use super::call::Call;
 use super::dispatch::Step;
 use super::limits::HTTP_LOG_INTERVAL_MS;
 use super::lookahead::Known;
@@ -42,6 +43,8 @@ pub struct Gates {
     pub behind: bool,
     /// Slots are about to change their core: new commands wait.
     pub moving: bool,
+    /// `cluster-enabled`: commands may be for another node.
+    pub cluster: bool,
     /// Replies wait for the disk. No reason for a command to.
     pub unsaved: bool,
 }
@@ -49,6 +52,12 @@ pub struct Gates {
 impl Gates {
     #[inline]
     pub(super) fn any(self) -> bool {
+        self.cluster | self.any_rare()
+    }
+
+    /// Cluster mode has a fast path of its own.
+    #[inline]
+    pub(super) fn any_rare(self) -> bool {
         self.monitors
             | self.tracking
             | self.paused
@@ -74,6 +83,7 @@ impl Shard {
             guarded: self.is_guarded(),
             behind: self.gates.behind,
             moving: self.slot_moves.is_on(),
+            cluster: self.config.cluster_enabled,
             unsaved: self.config.syncs_always() || self.data.unsaved.is_waited_for(),
         };
         let watches = self.watches_keys();
@@ -241,6 +251,7 @@ impl Shard {
         id: Option<CommandId>,
         error: &Error,
     ) {
+        client.session.end_asking();
         if let Some(multi) = &mut client.block.queued {
             multi.fail();
         }
@@ -254,7 +265,16 @@ impl Shard {
     }
 
     /// Whether a command may run now, which may be long after it was sent.
-    pub(super) fn admit(&mut self, id: CommandId, applied: bool) -> Outcome {
+    pub(super) fn admit(&mut self, call: &Call, args: &Args<'_>) -> Outcome {
+        let Call { id, applied, .. } = *call;
+        if self.gates.cluster {
+            self.check_call(call, args)?;
+        }
+        // A block was looked at as a whole, and room was made before it, as in Redis; what it writes down may be ordered behind what
+        // other clients do meanwhile to keys that it does not name.
+        if self.data.log.is_in_block() {
+            return Ok(());
+        }
         if self.gates.guarded && !applied {
             self.guard(Traits::of(self.commands.get(id)))?;
         }

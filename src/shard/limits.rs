@@ -86,6 +86,10 @@ pub const MIGRATE_REPLY_BYTES: usize = 4096;
 /// Idle links to such targets that a core keeps, and for how long. Beyond that the least recently used one is closed.
 pub const MIGRATE_CACHED_LINKS: usize = 64;
 pub const MIGRATE_LINK_IDLE: Duration = Duration::from_secs(10);
+/// Keys of lost slots that a core removes in one tick: a fraction of a millisecond.
+pub const REMOVED_A_STEP: usize = 1024;
+/// Messages of a core that the replication executor has not taken yet. Beyond this, commands that may publish to other nodes wait.
+pub const UNTAKEN_FOR_BUS: usize = 64;
 
 /// How long a script runs before its core serves others.
 pub const SCRIPT_SLICE: Duration = Duration::from_millis(1);

@@ -14,7 +14,7 @@
 mod access;
 mod call;
 mod clients;
-mod cluster;
+pub mod cluster;
 mod configuration;
 mod data;
 mod dispatch;

@@ -142,7 +142,7 @@ impl Shard {
     /// A command that came in a batch. `None` if it is not one over keys, which no batch carries.
     pub(super) fn call_of(&self, request: &Request, visiting: bool) -> Option<Call> {
         let Handler::Data(handler) = self.commands.get(request.command).handler else { return None };
-        let Origin { database, proto, touches, tracks, applied, .. } = request.origin;
+        let Origin { database, proto, touches, tracks, applied, routing, .. } = request.origin;
         Some(Call {
             id: request.command,
             handler,
@@ -151,6 +151,7 @@ impl Shard {
             touches,
             tracks,
             applied,
+            routing,
             hash: request.hash,
             visiting,
             blocks: false,
@@ -490,6 +491,7 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
         touches: call.touches,
         tracks: call.tracks,
         applied: call.applied,
+        routing: call.routing,
     }
 }
 

@@ -298,6 +298,7 @@ impl Shard {
             && self.transactions.are_still(usize::from(holder == Some(self.id)))
             && self.batches.are_still()
             && self.scripts.are_still()
+            && !self.cluster.removal.is_running()
             && self.data.own_expiries.are_told()
             && self.slot_moves.routed_calls == 0;
         (!is_still).then_some(Hindrance::Commands)

@@ -80,6 +80,12 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hashed_part(key)) & (SLOTS - 1)
 }
 
+/// The slot of all keys that match a glob pattern, if that is certain: it has no special character, or a whole hash tag before the first.
+pub fn slot_of_pattern(pattern: &[u8]) -> Option<u16> {
+    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
+    (literal.len() == pattern.len() || hashed_part(literal).len() < literal.len()).then(|| slot_of(literal))
+}
+
 /// The hash tag, or the whole key.
 #[inline]
 fn hashed_part(key: &[u8]) -> &[u8] {

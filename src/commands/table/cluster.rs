@@ -24,6 +24,10 @@ const BY_SLOTS: &str = "O(N) where N is the number of slots.";
 const BY_NODES: &str = "O(N) where N is the number of nodes.";
 
 pub const COMMANDS: &[Command] = &[
+    Command::new("asking", 1, Group::Cluster, Handler::Server(Server::Client))
+        .flags(Flags::FAST.or(Flags::BARRIER))
+        .acl(Acl::CONNECTION)
+        .about("3.0.0", CONSTANT, "Lets the next command use a hash slot that this node is importing."),
     Command::new("cluster", -2, Group::Cluster, Handler::Container)
         .about("3.0.0", BY_SUBCOMMAND, "Commands about hash slots and the nodes that serve them.")
         .subcommands(&[

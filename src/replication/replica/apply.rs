@@ -601,6 +601,7 @@ fn origin(number: u32, database: u16) -> Origin {
         proto: Proto::Resp2,
         touches: true,
         tracks: false,
+        routing: Default::default(),
         applied: true,
     }
 }

@@ -298,6 +298,9 @@ impl Shard {
         if self.data.snapshots.is_running() {
             self.tend_snapshot(io);
         }
+        if self.cluster.removal.is_running() {
+            self.tend_removal(io);
+        }
         self.run_unlocked(io);
         self.tell_own_expiries(io);
         if self.has_late() {
@@ -356,7 +359,7 @@ impl Shard {
         if !self.clients.has_throttled() && !self.batches.has_held_back() && !self.gates.behind {
             return;
         }
-        if (0..self.shared.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) {
+        if (0..self.shared.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || self.is_bus_behind(io) {
             // Nobody tells when that has left.
             io.look_again();
             return;

@@ -64,6 +64,7 @@ impl Shard {
         self.pauses.by_client = None;
         self.rest_expiry_mode();
         self.set_gates();
+        self.lock_for_removal();
         self.unpark();
         self.meet_limit();
         for socket in std::mem::take(&mut self.pauses.waiting) {

@@ -297,7 +297,12 @@ impl Shard {
     ) {
         let started = clock::ticks();
         let channel = args.get(1);
-        self.log_command(client.session.database, args);
+        if !self.gates.cluster {
+            self.log_command(client.session.database, args);
+        } else if !client.session.modes.applies {
+            let message = args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2)));
+            self.publish_on_bus(io, kind, channel, message);
+        }
         if client.session.modes.in_block {
             let receivers = self.publish_now(io, kind, channel, args.get(2));
             return self.finish_publish(client, id, args, started, Some(receivers));
@@ -431,6 +436,7 @@ impl Shard {
 
     /// What was published in this tick leaves.
     pub(in crate::shard) fn post_publications(&mut self, io: &mut ShardIo) {
+        self.post_to_bus(io);
         for core in 0..self.pubsub.outgoing.len() {
             self.post_publications_to(io, core);
         }

@@ -8,7 +8,7 @@ use crate::commands::Error;
 use crate::config::TlsUserField;
 use crate::net::tls;
 use crate::runtime::SocketId;
-use crate::session::Session;
+use crate::session::{Routing, Session};
 use crate::shard::{Shard, ShardIo};
 
 impl Shard {
@@ -28,6 +28,7 @@ impl Shard {
     pub(super) fn on_handshake_done(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| {
             let client = &mut connection.client;
+            client.routing = client.routing.with(Routing::TLS, true);
             // A password that was set during the handshake lifts protected mode, so it must apply to this client.
             client.session = Session::new(&shard.access.users);
             if shard.is_protected_from(&client.about.ends) {

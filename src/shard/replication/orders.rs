@@ -38,7 +38,7 @@ pub enum Order {
 
     /// The cluster has changed.
     Topology(Arc<Topology>),
-    /// To the first shard: the keys of these slots are to be removed.
+    /// To every shard, behind the topology without them: the keys of these slots are to be removed.
     DropSlots(SlotSet),
     /// To the first shard: what was published on other nodes.
     BusMessages(Vec<Publication>),
@@ -111,7 +111,8 @@ impl Shard {
                 self.take_topology(io, topology);
                 self.tell_replication(io, Control::Cluster(ClusterControl::TopologyTaken));
             }
-            Order::DropSlots(_) | Order::BusMessages(_) => tracing::error!("This node is in no cluster."),
+            Order::DropSlots(slots) => self.begin_removal(io, &slots),
+            Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
             Order::WaitBegun { who, number } => self.note_wait(io, who, number),
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
             Order::ChangeRole { target, resumes_writes } => self.begin_change(target, resumes_writes),

@@ -25,21 +25,32 @@ impl Shard {
             self.pauses.hold(client);
             return Some(Step::Wait);
         }
+        Some(self.send_elsewhere(io, client, id, &error))
+    }
+
+    /// Refuses a command with a redirection.
+    pub(in crate::shard) fn send_elsewhere(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        error: &Error,
+    ) -> Step {
         if id != self.dispatch.exec_id {
-            return Some(self.reject(io, client, id, &error));
+            return self.reject(io, client, id, error);
         }
         // Not wrapped in EXECABORT like other refusals: the client has to recognise it.
         self.metrics.stats.record_rejected(id.index());
         self.forget_block(client);
         self.unwatch(io, client);
-        self.reply_error(client, &error);
-        Some(Step::Done)
+        self.reply_error(client, error);
+        Step::Done
     }
 
     /// The REDIRECT for a command with these flags, if it gets one. Only for a node that is a replica or is becoming one.
     pub(in crate::shard) fn redirect_error(&self, client: &Client, flags: Flags) -> Option<Error> {
         let needs_primary = flags.has(Flags::WRITE) || flags.has(Flags::READONLY) && !client.session.read_only;
-        if !client.about.follows_redirects || !needs_primary {
+        if !client.about.follows_redirects || !needs_primary || self.gates.cluster {
             return None;
         }
         let primary = self.replication.primary.as_ref().or(self.config.replicaof.as_ref())?;

@@ -104,6 +104,8 @@ impl Shard {
         }
         self.rest_expiry_mode();
         self.set_gates();
+        self.lock_for_removal();
+        self.release_awaiting_role();
         // A replica may have taken more than its own limit, which holds from now on.
         self.meet_limit();
     }

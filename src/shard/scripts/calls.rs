@@ -122,7 +122,15 @@ impl Shard {
         if is_task || self.gates.paused && writes && !footprint.wrote {
             self.claim_everything(footprint)?;
         }
-        let hash = if is_task { None } else { self.claim_keys(invocation, footprint, id, command, &call.args)? };
+        // A task finds its keys itself, but in a cluster they are looked at first.
+        let claims = !is_task || footprint.slots.is_some();
+        let hash = if claims { self.claim_keys(invocation, footprint, id, command, &call.args)? } else { None };
+        if let Some(slots) = &mut footprint.slots
+            && let Err(error) = self.check_script_call(slots, (id, call.args, footprint.database))
+        {
+            self.metrics.stats.record_rejected(id.index());
+            return Ok(self.fail_call(call, &error));
+        }
         // One whose arguments name no key fails, and leaves nothing that would keep the node's state from changing.
         footprint.wrote |= writes && footprint.holds_anything();
         if self.gates.monitors && monitor::is_shown(command.flags) {
@@ -215,11 +223,11 @@ impl Shard {
         handler: DataHandler,
         call: &ScriptCall<'_>,
     ) -> Call {
-        let Origin { touches, tracks, applied, .. } = invocation.origin;
+        let Origin { touches, tracks, applied, routing, .. } = invocation.origin;
         let touches = touches || self.commands.get(id).name == "touch";
         let (database, proto) = (footprint.database, call.proto);
         let visiting = footprint.locks().1.next().is_some();
-        Call { id, handler, database, proto, touches, tracks, applied, hash: None, visiting, blocks: false }
+        Call { id, handler, database, proto, touches, tracks, applied, routing, hash: None, visiting, blocks: false }
     }
 
     fn run_data_call(
@@ -282,7 +290,9 @@ impl Shard {
         call: &mut ScriptCall<'_>,
     ) -> u64 {
         let (database, channel) = (footprint.database, call.args.get(1));
-        self.with_script_log(footprint, call.replicates, |shard| shard.log_command(database, &call.args));
+        if !self.gates.cluster {
+            self.with_script_log(footprint, call.replicates, |shard| shard.log_command(database, &call.args));
+        }
         let receivers = self.pubsub.receivers(kind, channel);
         footprint.has_receivers |= receivers > 0;
         Writer::new(call.reply, call.proto).int(receivers);

@@ -14,6 +14,7 @@ use crate::journal::log::LogBlock;
 use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash, UndoCost};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out};
+use crate::shard::cluster::ScriptSlots;
 use crate::shard::limits::{SCRIPT_FETCHES, SCRIPT_KEYS, SCRIPT_UNTOLD_BYTES};
 use crate::shard::{Route, Shard, ShardIo};
 use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
@@ -43,6 +44,8 @@ pub(super) struct Footprint {
     /// Somebody gets what it has published.
     pub has_receivers: bool,
     pub log: LogBlock,
+    /// In cluster mode, unless it comes from the primary.
+    pub slots: Option<ScriptSlots>,
 
     has_everything: bool,
     pub was_suspended: bool,
@@ -168,6 +171,14 @@ impl Shard {
         (footprint.time_us, footprint.has_receivers) = (None, false);
         footprint.has_everything = scope == Scope::Everything;
         footprint.log = self.log_of_block(invocation);
+        if self.gates.cluster {
+            footprint.slots = (!invocation.origin.applied).then(|| {
+                let mut slots =
+                    self.script_slots(declared_keys(args, invocation.keys).next(), invocation.origin.routing);
+                slots.may_cross = invocation.program.flags().is_none_or(|flags| flags.allow_cross_slot_keys);
+                slots
+            });
+        }
         for key in declared_keys(args, invocation.keys).filter(|_| scope == Scope::DeclaredKeys) {
             let hash = footprint.hash(self.data.keyspace.hasher(), key);
             if transaction.is_none() && !self.claim_here(&mut footprint, hash) {
@@ -379,7 +390,12 @@ impl Shard {
                         self.note_for_owner(transaction, change, key);
                     }
                 }
-                Effect::Publish { kind, channel, payload } => drop(self.publish_now(io, kind, &channel, &payload)),
+                Effect::Publish { kind, channel, payload } => {
+                    self.publish_now(io, kind, &channel, &payload);
+                    if footprint.slots.is_some() {
+                        self.publish_on_bus(io, kind, &channel, payload.into());
+                    }
+                }
                 Effect::MonitorLine(line) => self.send_to_monitors(io, &line),
             }
         }

@@ -43,6 +43,7 @@ use footprint::Footprint;
 /// The index of a script's first key among the arguments.
 const FIRST_KEY: usize = 3;
 
+const NO_CLUSTER: Error = Error::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 const NOT_READ_ONLY: Error = Error::text("ERR Can not execute a script with write flag using *_ro command.");
 
 pub struct Scripts {
@@ -333,6 +334,15 @@ impl Shard {
         is_out_of_memory: bool,
     ) -> Result<Run, (Error, CallResult)> {
         let Invocation { program, keys, origin, traits, .. } = invocation;
+        if self.gates.cluster && !origin.applied {
+            if !invocation.in_block {
+                self.check_script(invocation.id, args, *origin, *traits)
+                    .map_err(|error| (error, CallResult::Rejected))?;
+            }
+            if program.flags().is_some_and(|flags| flags.no_cluster) {
+                return Err((NO_CLUSTER, CallResult::Failed));
+            }
+        }
         if self.gates.guarded {
             self.guard(*traits).map_err(|error| (error, CallResult::Rejected))?;
         }

@@ -12,7 +12,7 @@ use crate::shard::fanout::{Call, written};
 use crate::slots;
 use crate::transaction::locks::{Claims, Mode};
 
-const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
+pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
 const INVALID_SLOT: Error = Error::text("ERR Invalid slot");
 const INVALID_SLOT_OR_COUNT: Error = Error::text("ERR Invalid slot or number of keys");
 

@@ -64,6 +64,12 @@ impl Shard {
         if self.is_sentinel() && matches!(server, Server::Role | Server::Publish) {
             return self.start_call(client, id, args, sentinel::command);
         }
+        if self.gates.cluster
+            && !client.session.modes.applies
+            && let Some(error) = refusal_in_cluster(server)
+        {
+            return self.answer(client, id, args, |_, _, _| Err(error));
+        }
         if matches!(server, Server::Save | Server::ReplicaOf | Server::Failover)
             && let Err(error) = self.no_script_is_busy()
         {
@@ -188,11 +194,27 @@ impl Shard {
     }
 }
 
+fn refusal_in_cluster(server: Server) -> Option<Error> {
+    match server {
+        Server::ReplicaOf => Some(Error::text("ERR REPLICAOF not allowed in cluster mode.")),
+        Server::Failover => {
+            Some(Error::text("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."))
+        }
+        Server::SwapDb => Some(Error::text("ERR SWAPDB is not allowed in cluster mode")),
+        _ => None,
+    }
+}
+
 /// Runs a command that asks other cores on behalf of a script. `None` for one that needs a client.
 pub(super) async fn run_task(call: Rc<Call>, id: CommandId) -> Option<Result<Out, Error>> {
     let Handler::Server(server) = call.here(|shard, _| shard.commands.get(id).handler) else {
         return Some(sort::sort(call, id).await);
     };
+    if call.here(|shard, _| shard.gates.cluster)
+        && let Some(error) = refusal_in_cluster(server)
+    {
+        return Some(Err(error));
+    }
     Some(match server {
         Server::Cluster => cluster::cluster(call, id).await,
         Server::DbSize => keys::dbsize(call).await,

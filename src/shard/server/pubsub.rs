@@ -82,8 +82,13 @@ async fn announce(call: &Call, kind: Kind, names: Arc<[Bytes]>, change: Change) 
 }
 
 /// SUBSCRIBE and its like, with other cores to be told first.
-async fn subscribe(call: Rc<Call>, kind: Kind, fresh: Arc<[Bytes]>) -> Result<Out, Error> {
+async fn subscribe(call: Rc<Call>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]>) -> Result<Out, Error> {
     announce(&call, kind, fresh.clone(), Change::Joined).await;
+    let check = call.slot_check(id);
+    if let Err(redirection) = call.here(|shard, _| check(shard)) {
+        call.here(|shard, io| shard.announce(io, kind, fresh, Change::Left));
+        return Err(redirection);
+    }
     let names = names(&call.args());
     let confirmed = call.here(|shard, _| {
         shard.with_connection(call.socket, |shard, connection| {
@@ -122,6 +127,35 @@ impl Shard {
         }
     }
 
+    /// Unsubscribes this core's clients from shard channels, and tells them.
+    pub(in crate::shard) fn close_shard_channels(&mut self, io: &mut ShardIo, names: &[Bytes]) {
+        let (kind, mut left) = (Kind::ShardChannel, Vec::new());
+        for name in names {
+            let mut subscribers = Vec::new();
+            self.pubsub.registry.reached(kind, name, |_, topic| subscribers.extend(topic.subscribers()));
+            for socket in subscribers {
+                self.pubsub.registry.unsubscribe(kind, name, socket);
+                left.push(name.clone());
+                self.with_connection(socket, |shard, connection| {
+                    let (client, counts, mut out) =
+                        (&mut connection.client, shard.pubsub.registry.counts(socket), Out::default());
+                    write_confirmation(
+                        &mut Writer::new(&mut out, client.session.proto),
+                        kind,
+                        Change::Left,
+                        Some(name),
+                        counts,
+                    );
+                    shard.tell(client, &out);
+                    client.subscribed = counts.total() > 0;
+                });
+            }
+        }
+        if !left.is_empty() {
+            self.announce(io, kind, left.into(), Change::Left);
+        }
+    }
+
     /// Ends the subscriptions of a client on this core; what they were.
     fn leave(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
         let left = self.pubsub.registry.leave(client);
@@ -143,7 +177,7 @@ impl Shard {
         let names = names(args);
         let fresh = unknown(&self.pubsub.registry, kind, client.socket, &names);
         if self.shared.shards() > 1 && !fresh.is_empty() {
-            return self.start_call(client, id, args, move |call| subscribe(call, kind, fresh));
+            return self.start_call(client, id, args, move |call| subscribe(call, id, kind, fresh));
         }
         let mut out = Out::default();
         self.join(client, kind, &names, &mut out);

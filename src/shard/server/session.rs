@@ -97,7 +97,11 @@ impl Shard {
         }
         client.about.name = name.unwrap_or_else(|| std::mem::take(&mut client.about.name));
         client.session.proto = proto.unwrap_or(client.session.proto);
-        let role = if self.config.replicaof.is_some() { "replica" } else { "master" };
+        let role = if self.config.replicaof.is_some() || self.cluster.topology().primary.is_some() {
+            "replica"
+        } else {
+            "master"
+        };
         write_hello(&mut Writer::new(out, client.session.proto), client.id, self.mode(), role);
         Ok(())
     }
@@ -106,7 +110,7 @@ impl Shard {
     pub fn mode(&self) -> Mode {
         match () {
             () if self.is_sentinel() => Mode::Sentinel,
-            () if self.config.core_endpoints => Mode::Cluster,
+            () if self.config.core_endpoints || self.config.cluster_enabled => Mode::Cluster,
             () => Mode::Standalone,
         }
     }

@@ -72,17 +72,20 @@ pub async fn sort(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let mut query = Query::of(name, &call.args())?;
     query.in_script = call.socket == NOBODY;
     let writes = name == "sort";
-    let lock = call.lock_all(if writes { Mode::Exclusive } else { Mode::Shared }).await?;
+    let lock = call.lock_all(if writes { Mode::Exclusive } else { Mode::Shared }).await;
+    let lock = lock.map_err(|refusal| call.redirection_or(id, refusal))?;
     let task = Task { author: (home, call.socket), database: call.database, writes };
-    let outcome = run(&call, task, query).await;
+    let outcome = run(&call, id, task, query).await;
     call.unlock(lock);
     outcome
 }
 
-async fn run(call: &Call, task: Task, mut query: Query) -> Result<Out, Error> {
+async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result<Out, Error> {
     let (args, slots) = (call.args(), call.slots());
     let key = args.get(1).to_vec();
+    let check = call.slot_check(id);
     let loaded = call.on(slots.core_of_key(&key), move |shard, io| {
+        check(shard)?;
         let loaded = shard.for_task(io, task, |shard| query.load(&mut shard.view(task.database), &key));
         loaded.map(|elements| (query, elements))
     });

@@ -1,7 +1,7 @@
 //! Blocked clients on their own core: how a command begins to wait, is served, and gives up.
 //!
 //! Guarantees
-//! - a blocked command ends once: served for one key, at its timeout, by CLIENT UNBLOCK, by a change of role, or with its client
+//! - a blocked command ends once: served for one key, at its timeout, by CLIENT UNBLOCK, by a change of role or of its slot's owner, or with its client
 //! - from then on no core serves it: who offers it a key later finds another serial, or nobody
 //!
 //! The owners' side is in [`ready_keys`](crate::shard::transactions::ready_keys).
@@ -347,6 +347,17 @@ impl Shard {
                 }
                 shard.give_up(io, &mut connection.client, Some(ROLE_CHANGED));
                 shard.end(&mut connection.client);
+            });
+        }
+    }
+
+    /// Ends the waits for keys that this node of a cluster no longer serves.
+    pub(in crate::shard) fn redirect_blocked(&mut self, io: &mut ShardIo) {
+        for socket in self.transactions.blocked.sockets.values().copied().collect::<Vec<_>>() {
+            self.with_connection(socket, |shard, connection| {
+                if let Err(error) = shard.check_blocked(&connection.client) {
+                    shard.give_up(io, &mut connection.client, Some(error));
+                }
             });
         }
     }

@@ -117,7 +117,7 @@ impl Shard {
                 self.answer_check_out(io, from, checkout);
             }
             Waiter::Job(job) => job(self, io, Err(error)),
-            Waiter::Round(_) => unreachable!("blocked clients are not refused"),
+            Waiter::Round(_) | Waiter::SlotRemoval => unreachable!("they are not refused"),
         }
     }
 
@@ -173,6 +173,6 @@ fn can_be_refused(waiter: &Waiter) -> bool {
         Waiter::Commands { batch, .. } => !batch.requests.iter().any(|request| request.origin.applied),
         Waiter::CheckOut { checkout, .. } => checkout.can_be_refused,
         Waiter::Job(_) => true,
-        Waiter::Round(_) => false,
+        Waiter::Round(_) | Waiter::SlotRemoval => false,
     }
 }

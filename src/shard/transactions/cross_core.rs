@@ -74,6 +74,8 @@ pub enum Waiter {
     Job(Job),
     /// Blocked clients wait for this key.
     Round(Name),
+    /// The keys of lost slots are to be removed.
+    SlotRemoval,
 }
 
 /// What locks made wait, and what may go on now.
@@ -487,6 +489,7 @@ impl Shard {
                 self.release_lock(ticket);
             }
             Waiter::Round(name) => self.start_round(name, ticket),
+            Waiter::SlotRemoval => self.on_removal_lock(io, ticket),
         }
     }
 

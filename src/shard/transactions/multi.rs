@@ -141,7 +141,18 @@ impl Shard {
         let later = Out::default();
         let log = LogBlock::default();
         let traits = if client.session.modes.applies { Traits::default() } else { traits };
-        let running = Running { batch, next: 0, traits, transaction: None, fetches, fetched: 0, started, later, log };
+        let running = Running {
+            batch,
+            next: 0,
+            traits,
+            transaction: None,
+            fetches,
+            fetched: 0,
+            is_probing: false,
+            started,
+            later,
+            log,
+        };
         client.block.running = Some(Box::new(running));
         self.place_block(io, client, watched, needs);
         Ok(())
@@ -236,12 +247,7 @@ impl Shard {
         if needs == Needs::Everything {
             plan.all(Mode::Exclusive);
         } else if let Some(running) = &client.block.running {
-            let batch = &running.batch;
-            for request in &batch.requests {
-                let command = self.commands.get(request.command);
-                let database = usize::from(request.origin.database);
-                plan.command(&self.data.keyspace, command, &batch.args(request), database);
-            }
+            self.plan_block(&mut plan, &running.batch);
         }
         // They are forgotten behind the check-out on the way to each owner, so the owner still knows them when it compares.
         client.block.unwatch_after = watched.clone();
@@ -273,8 +279,28 @@ impl Shard {
     ) {
         let Some(running) = &mut client.block.running else { return };
         running.transaction = transaction;
-        let verdict = self.judge(running.traits, broken);
+        if self.gates.cluster && running.fetches && self.is_in_open_slot(&running.batch) {
+            if broken {
+                return self.run_block(io, client, &Verdict::Broken);
+            }
+            let mut plan = Plan::new(&self.slots, client.socket);
+            self.plan_block(&mut plan, &running.batch);
+            if plan.is_away(self.id) {
+                plan.need_no_locks();
+                (running.is_probing, client.session.modes.in_block) = (true, true);
+                self.begin(io, plan, Work::Step { socket: client.socket });
+                return;
+            }
+        }
+        let verdict = self.judge(&running.batch, running.traits, broken);
         self.run_block(io, client, &verdict);
+    }
+
+    fn plan_block(&self, plan: &mut Plan, batch: &Batch) {
+        for request in &batch.requests {
+            let command = self.commands.get(request.command);
+            plan.command(&self.data.keyspace, command, &batch.args(request), request.origin.database.into());
+        }
     }
 
     /// Runs the client's block, or answers why not.
@@ -293,7 +319,12 @@ impl Shard {
     }
 
     /// What becomes of a block, now that everything it needs is at hand. It may have waited for that since EXEC was looked at.
-    fn judge(&self, traits: Traits, broken: bool) -> Verdict {
+    fn judge(&mut self, batch: &Batch, traits: Traits, broken: bool) -> Verdict {
+        if self.gates.cluster
+            && let Err(redirection) = self.check_block_slot(batch, traits)
+        {
+            return Verdict::Refused(redirection);
+        }
         let refused = if self.gates.guarded { self.guard(traits) } else { Ok(()) };
         match refused {
             Err(error) => Verdict::Refused(aborted_by(&error)),
@@ -334,6 +365,13 @@ impl Shard {
 
     /// The keys of the next commands are here: these run, the keys go home, and the block goes on.
     pub(super) fn run_step(&mut self, io: &mut ShardIo, client: &mut Client, step: usize) {
+        if let Some(running) = &mut client.block.running
+            && std::mem::take(&mut running.is_probing)
+        {
+            let verdict = self.judge(&running.batch, running.traits, false);
+            self.end_transaction(io, step);
+            return self.run_block(io, client, &verdict);
+        }
         if let Some(mut running) = client.block.running.take() {
             while running.next < running.fetched {
                 self.run_next(io, client, &mut running);
@@ -462,7 +500,7 @@ impl Shard {
         let Some(mut block) = batch.block.take() else { return true };
         let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
         block.watched.iter().for_each(|watched| self.unwatch_here(watched));
-        block.verdict = self.judge(self.traits_of(&batch.requests), broken);
+        block.verdict = self.judge(batch, self.traits_of(&batch.requests), broken);
         let runs = matches!(block.verdict, Verdict::Runs);
         batch.block = Some(block);
         runs

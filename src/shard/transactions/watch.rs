@@ -8,7 +8,7 @@ use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection};
 use crate::shard::fanout::Call;
 use crate::shard::{Notice, Shard, ShardIo};
-use crate::slots::SlotMap;
+use crate::slots::{SlotMap, slot_of};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::{Claims, Mode};
 use crate::transaction::watch::{WatchList, Watched};
@@ -27,6 +27,9 @@ impl Shard {
             }
         }
         let mut new = new.take();
+        if self.gates.cluster && self.is_open(slot_of(args.get(1))) {
+            return self.start_call(client, id, args, move |call| watch_in_open_slot(call, id, new));
+        }
         let slots = &self.slots;
         let here = |watched: &Watched| slots.core_of(watched.hash.slot) == self.id;
         if !self.gates.locks && new.iter().all(here) {
@@ -133,6 +136,16 @@ fn by_shard(watched: Vec<Watched>, slots: &SlotMap) -> Vec<Vec<Watched>> {
         parts[slots.core_of(watched.hash.slot)].push(watched);
     }
     parts
+}
+
+/// WATCH in a slot that moves to another node key by key: the keys have to be here.
+async fn watch_in_open_slot(call: Rc<Call>, id: CommandId, new: Vec<Watched>) -> Result<Out, Error> {
+    let (args, check, mut claims) = (call.args(), call.slot_check(id), Claims::new());
+    call.here(|shard, _| {
+        args.iter_from(1).for_each(|key| claims.add(lock_key(shard.data.keyspace.hasher().hash(key)), Mode::Shared));
+    });
+    call.on_locked(call.slots().core_of_key(args.get(1)), claims, |shard, _| check(shard)).await??;
+    watch_everywhere(call, new).await
 }
 
 /// WATCH of keys on several cores, or of locked ones: each owner answers when no change of them is under way.

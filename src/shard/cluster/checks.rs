@@ -1,0 +1,292 @@
+//! Where commands are held against the topology.
+//!
+//! A command is checked when it arrives, by its slot alone, and again where it runs, under its locks: the topology may have changed since, and only
+//! there is it known which keys of an open slot are present. A block or a script is judged when it begins. After that only the loss of its slot stops it.
+
+use std::rc::Rc;
+
+use super::route::{Demand, Presence, Redirect, Served, View, moves_keys};
+use crate::commands::lookup::CommandId;
+use crate::commands::traits::Traits;
+use crate::commands::{Command, Error, Flags, Outcome, sort};
+use crate::resp::Args;
+use crate::session::Routing;
+use crate::session::batch::{Batch, Origin};
+use crate::session::client::{Client, PauseReason};
+use crate::shard::call::Call;
+use crate::shard::dispatch::Step;
+use crate::shard::lookahead::Known;
+use crate::shard::role::Role;
+use crate::shard::{Shard, ShardIo, fanout};
+use crate::slots::slot_of;
+use crate::transaction::checkout::for_each_claim;
+
+const OTHER_SLOT: Error = Error::text("ERR Script attempted to access keys that do not hash to the same slot");
+
+/// What the commands of a running script are held against.
+pub struct ScriptSlots {
+    /// As of its start, so that a slot that is opened meanwhile does not stop it halfway.
+    view: Rc<View>,
+    routing: Routing,
+    /// Of its declared keys, or else of the first one that it has touched.
+    slot: Option<u16>,
+    pub may_cross: bool,
+}
+
+/// A command with its database.
+type Use<'a> = (CommandId, Args<'a>, usize);
+
+impl Shard {
+    // On arrival
+
+    /// As [`Shard::execute_command`], in cluster mode.
+    #[inline(never)]
+    pub(in crate::shard) fn execute_in_cluster(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        command: &Command,
+        args: &Args<'_>,
+        known: Known,
+    ) -> Step {
+        client.begin_routing();
+        let is_served = known.slot.is_some_and(|slot| self.cluster.view.serves_all(slot) && !self.gates.guarded);
+        let step = if !is_served && let Some(step) = self.route(io, client, id, command, args, known) {
+            step
+        } else if self.gates.any_rare() {
+            self.execute_gated(io, client, id, command, args, known)
+        } else {
+            self.execute_command(io, client, id, command, args, known)
+        };
+        if client.session.asking && !matches!(step, Step::Wait) && command.name != "asking" {
+            client.session.end_asking();
+        }
+        step
+    }
+
+    /// Redirects a command or lets it wait. `None`: it goes on.
+    #[inline(never)]
+    fn route(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        command: &Command,
+        args: &Args<'_>,
+        known: Known,
+    ) -> Option<Step> {
+        if client.session.modes.applies || known.slot.is_some_and(|slot| self.is_replica_read(id, slot, client.routing))
+        {
+            return None;
+        }
+        let demand = match &client.block.queued {
+            Some(multi) if id == self.dispatch.exec_id => self.demand_of_block(&multi.batch),
+            _ => Demand::of(command, args),
+        };
+        let slot = demand.ok().and_then(|demand| demand.slot);
+        if !slot.is_some_and(|slot| self.cluster.view.serves_all(slot)) {
+            let (traits, view) = (self.traits(client, id, command, args), &self.cluster.view);
+            if let Err(redirect) =
+                demand.and_then(|demand| view.judge(demand.with(traits), client.routing, &self.config))
+            {
+                let error = self.redirection(redirect, client.routing);
+                return Some(self.send_elsewhere(io, client, id, &error));
+            }
+        }
+        if matches!(self.role(), Role::Replica { .. }) && slot.is_some_and(|slot| self.cluster.view.is_mine(slot)) {
+            client.paused_by.add(PauseReason::PAUSE);
+            self.cluster.awaiting_role.push(client.socket);
+            return Some(Step::Wait);
+        }
+        let may_publish = command.flags.has(Flags::MAY_REPLICATE) || id == self.dispatch.exec_id;
+        if may_publish && self.is_bus_behind(io) {
+            self.clients.throttle(client);
+            return Some(Step::Wait);
+        }
+        None
+    }
+
+    #[inline]
+    fn is_replica_read(&self, id: CommandId, slot: u16, routing: Routing) -> bool {
+        self.cluster.view.serves_reads(slot, routing) && !self.commands.get(id).flags.has(Flags::WRITE)
+    }
+
+    // Where it runs
+
+    /// A data command, with its keys at hand.
+    #[inline]
+    pub(in crate::shard) fn check_call(&mut self, call: &Call, args: &Args<'_>) -> Outcome {
+        let is_served = |slot| self.cluster.view.serves_all(slot) || self.is_replica_read(call.id, slot, call.routing);
+        if call.applied || call.hash.is_some_and(|hash| is_served(hash.slot)) {
+            Ok(())
+        } else if self.data.log.is_in_block() {
+            self.check_in_block(call.id, args, call.routing)
+        } else {
+            self.check_command((call.id, *args, call.database), call.routing)
+        }
+    }
+
+    fn check_command(&mut self, used: Use<'_>, routing: Routing) -> Outcome {
+        let command = self.commands.get(used.0);
+        self.check(Demand::of(command, &used.1), routing, std::iter::once(used))?;
+        sort::check_slots(command.name, &used.1)
+    }
+
+    /// A command of a block or a script that has begun, perhaps ticks ago.
+    fn check_in_block(&self, id: CommandId, args: &Args<'_>, routing: Routing) -> Outcome {
+        let command = self.commands.get(id);
+        if command.flags.has(Flags::WRITE) {
+            let kept = Demand::of(command, args).and_then(|demand| self.check_not_lost(demand));
+            kept.map_err(|redirect| self.redirection(redirect, routing))?;
+        }
+        sort::check_slots(command.name, args)
+    }
+
+    fn check_not_lost(&self, demand: Demand) -> Result<(), Redirect> {
+        let Some(slot) = demand.slot.filter(|slot| !self.cluster.view.takes_writes(*slot)) else { return Ok(()) };
+        Err(self.cluster.topology().owner(slot).map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
+    }
+
+    /// A block that is about to run, with its keys at hand.
+    pub(in crate::shard) fn check_block_slot(&mut self, batch: &Batch, traits: Traits) -> Outcome {
+        let Some(first) = batch.requests.first().filter(|first| !first.origin.applied) else { return Ok(()) };
+        let demand = self.demand_of_block(batch).map(|demand| demand.with(traits));
+        let uses = batch.requests.iter().map(|it| (it.command, batch.args(it), usize::from(it.origin.database)));
+        self.check(demand, first.origin.routing, uses)
+    }
+
+    /// Whether the verdict on a block depends on which of its keys are present.
+    pub(in crate::shard) fn is_in_open_slot(&self, batch: &Batch) -> bool {
+        self.demand_of_block(batch).is_ok_and(|demand| demand.slot.is_some_and(|slot| self.is_open(slot)))
+    }
+
+    /// Whether a slot moves key by key.
+    pub(in crate::shard) fn is_open(&self, slot: u16) -> bool {
+        let topology = self.cluster.topology();
+        topology.migrating.contains_key(&slot) || topology.importing.contains_key(&slot)
+    }
+
+    /// Whether a blocked command may go on waiting. Not in a cluster that is down: the write that it waits for cannot come.
+    pub(in crate::shard) fn check_blocked(&self, client: &Client) -> Outcome {
+        let Some(blocked) = client.blocked.as_ref().filter(|blocked| !blocked.keys.is_empty()) else { return Ok(()) };
+        let view = &self.cluster.view;
+        let served = if view.topology.is_down {
+            Err(Redirect::Down)
+        } else {
+            let demand = Demand::of(self.commands.get(blocked.command), &blocked.args.args());
+            demand.and_then(|demand| view.judge(demand, client.routing, &self.config))
+        };
+        served.map(drop).map_err(|redirect| self.redirection(redirect, client.routing))
+    }
+
+    // Scripts
+
+    /// A script that is about to run on its own, with its declared keys at hand.
+    pub(in crate::shard) fn check_script(
+        &mut self,
+        id: CommandId,
+        args: &Args<'_>,
+        origin: Origin,
+        traits: Traits,
+    ) -> Outcome {
+        let demand = Demand::of(self.commands.get(id), args).map(|demand| demand.with(traits));
+        self.check(demand, origin.routing, std::iter::once((id, *args, origin.database.into())))
+    }
+
+    pub(in crate::shard) fn script_slots(&self, first_key: Option<&[u8]>, routing: Routing) -> ScriptSlots {
+        ScriptSlots { view: self.cluster.view.clone(), routing, slot: first_key.map(slot_of), may_cross: false }
+    }
+
+    /// A command that a script calls, with its keys at hand.
+    pub(in crate::shard) fn check_script_call(&mut self, script: &mut ScriptSlots, used: Use<'_>) -> Outcome {
+        let command = self.commands.get(used.0);
+        let slot = Demand::of(command, &used.1).and_then(|demand| {
+            self.decide(&script.view, demand, script.routing, std::iter::once(used))?;
+            if command.flags.has(Flags::WRITE) {
+                self.check_not_lost(demand)?;
+            }
+            Ok(demand.slot)
+        });
+        match slot.map_err(|redirect| redirect.in_script(self.commands.full_name(used.0)))? {
+            Some(slot) if !script.may_cross && *script.slot.get_or_insert(slot) != slot => Err(OTHER_SLOT),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    // For all of them
+
+    fn demand_of_block(&self, batch: &Batch) -> Result<Demand, Redirect> {
+        let mut commands =
+            batch.requests.iter().map(|request| (self.commands.get(request.command), batch.args(request)));
+        commands.try_fold(Demand::default(), |demand, (command, args)| demand.and(command, &args))
+    }
+
+    fn check<'a>(
+        &mut self,
+        demand: Result<Demand, Redirect>,
+        routing: Routing,
+        uses: impl Iterator<Item = Use<'a>>,
+    ) -> Outcome {
+        let view = self.cluster.view.clone();
+        let served = demand.and_then(|demand| self.decide(&view, demand, routing, uses));
+        served.map_err(|redirect| self.redirection(redirect, routing))
+    }
+
+    fn decide<'a>(
+        &mut self,
+        view: &View,
+        demand: Demand,
+        routing: Routing,
+        uses: impl Iterator<Item = Use<'a>>,
+    ) -> Result<(), Redirect> {
+        match (view.judge(demand, routing, &self.config)?, demand.slot) {
+            (Served::Always, _) | (_, None) => Ok(()),
+            (served, Some(slot)) => served.given(slot, &self.presence(slot, uses)),
+        }
+    }
+
+    #[cold]
+    fn presence<'a>(&mut self, slot: u16, uses: impl Iterator<Item = Use<'a>>) -> Presence {
+        let (mut presence, mut first) = (Presence::default(), None);
+        let space = self.data.keyspace_with(slot);
+        for (id, args, database) in uses.filter(|(id, ..)| !moves_keys(self.commands.get(*id))) {
+            for_each_claim(self.commands.get(id), &args, database, |db, key, _| {
+                let hash = space.hash(key, slot);
+                presence.several |= *first.get_or_insert(hash.hash) != hash.hash;
+                if db != database {
+                    presence.crosses_databases = true;
+                } else if space.peek(db, hash, key, self.now_ms).is_some() {
+                    presence.any_present = true;
+                } else {
+                    presence.any_missing = true;
+                }
+            });
+        }
+        presence
+    }
+
+    fn redirection(&self, redirect: Redirect, routing: Routing) -> Error {
+        self.cluster.view.error(redirect, routing, &self.config)
+    }
+}
+
+impl fanout::Call {
+    /// What a command is answered that the node's state has refused: a node that has just become a replica says MOVED, not READONLY.
+    pub fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {
+        let check = |shard: &mut Shard| shard.check_in_block(id, &self.args(), self.routing).err();
+        self.here(|shard, _| if shard.gates.cluster { check(shard) } else { None }).unwrap_or(refusal)
+    }
+
+    /// The check of a command that runs as a task: to be called under its locks, on a core that has its keys at hand.
+    pub fn slot_check(&self, id: CommandId) -> impl FnOnce(&mut Shard) -> Outcome + Send + use<> {
+        let is_checked = self.here(|shard, _| shard.gates.cluster) && !self.applied;
+        let args = is_checked.then(|| self.args().to_owned());
+        let (in_block, database, routing) = (self.locked, self.database, self.routing);
+        move |shard| match args {
+            None => Ok(()),
+            Some(args) if in_block => shard.check_in_block(id, &args.args(), routing),
+            Some(args) => shard.check_command((id, args.args(), database), routing),
+        }
+    }
+}

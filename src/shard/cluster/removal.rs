@@ -1,0 +1,215 @@
+//! Removing all keys of slots: of those that went to another node, and by CLUSTER FLUSHSLOT.
+//!
+//! Invariants
+//! - keys go [`REMOVED_A_STEP`] a tick, while all keys of their core are locked, so none is checked out
+//! - replicas and the append-only file get a DEL for each, which every version of Redis understands
+//! - the background removal rests while clients are paused, and holds no lock then
+//! - if a slot takes writes again before it is empty, the lock is kept until it is: no later write is removed
+
+use std::rc::Rc;
+
+use tracing::info;
+
+use crate::commands::Error;
+use crate::keyspace::EventClass;
+use crate::resp::Out;
+use crate::runtime::Core;
+use crate::runtime::task::Sender;
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_task};
+use crate::shard::limits::REMOVED_A_STEP;
+use crate::shard::role::Role;
+use crate::shard::transactions::cross_core::Waiter;
+use crate::shard::{Shard, ShardIo};
+use crate::slots::{SLOTS, SlotSet};
+use crate::transaction::locks::{Claims, Mode, Ticket};
+use crate::types::numbers::parse_i64;
+
+/// Looking for a slot's keys costs about as much as removing this many.
+const KEYS_A_LOOK: usize = 8;
+
+/// The background removal of one core.
+#[derive(Default)]
+pub struct Removal {
+    state: State,
+    /// The slots that may still have keys.
+    pending: SlotSet,
+    removed_keys: usize,
+    /// Who is told when none is left.
+    waiting: Vec<Sender<()>>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Idle,
+    Unlocked,
+    Locking,
+    Locked(Ticket),
+}
+
+impl Removal {
+    #[inline]
+    pub fn is_running(&self) -> bool {
+        self.state != State::Idle
+    }
+}
+
+/// Keys with their databases.
+type Keys = Vec<(usize, Vec<u8>)>;
+
+/// Removes the keys of these slots on all cores. Returns when they, and those of all earlier removals, are gone and in the log; or when the node has
+/// become a replica, whose keys are its primary's to remove. The caller holds no locks.
+pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
+    let ask = |to| {
+        let slots = slots.clone();
+        ask_task(core, to, move |core| async move {
+            let (sender, done) = core.tasks.oneshot();
+            core.with(|shard, io| {
+                shard.cluster.removal.waiting.push(sender);
+                shard.begin_removal(io, &slots);
+            });
+            done.await;
+        })
+    };
+    for answer in (0..core.with(|shard, _| shard.shared.shards())).map(ask).collect::<Vec<_>>() {
+        answer.await;
+    }
+}
+
+/// CLUSTER FLUSHSLOT slot [SYNC|ASYNC]. Atomic like FLUSHDB, and large values are freed in the background either way.
+pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
+    let args = call.args();
+    let slot = parse_i64(args.get(2)).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
+    let slot = slot.ok_or(Error::text("ERR Invalid or out of range slot"))?;
+    if args.len() > 4 || args.len() == 4 && !args.is(3, "sync") && !args.is(3, "async") {
+        return Err(Error::Syntax);
+    }
+    let lock = call.lock_all(Mode::Exclusive).await?;
+    let (owner, author) = (call.slots().core_of(slot), (call.here(|shard, _| shard.id), call.socket));
+    let step = move |shard: &mut Shard, io: &mut ShardIo| {
+        let keys = shard.remove_from_slot(slot, REMOVED_A_STEP);
+        for (db, key) in &keys {
+            shard.data.view(*db, shard.now_ms, false).event(key, EventClass::Generic, "del");
+        }
+        shard.process_key_changes(io, Some(author));
+        keys
+    };
+    let outcome = loop {
+        let Some(keys) = call.on(owner, step).await else { break Err(SHUTTING_DOWN) };
+        call.here(|shard, _| shard.log_for_call(&call, |shard| shard.log_deletions(&keys)));
+        if keys.len() < REMOVED_A_STEP {
+            break call.ok();
+        }
+        call.core.tasks.turn().await;
+    };
+    call.unlock(lock);
+    outcome
+}
+
+impl Shard {
+    /// Begins to remove this core's keys of these slots.
+    pub(in crate::shard) fn begin_removal(&mut self, io: &mut ShardIo, slots: &SlotSet) {
+        let removal = &mut self.cluster.removal;
+        removal.pending.extend(slots.iter());
+        if removal.state == State::Idle {
+            removal.state = State::Unlocked;
+        }
+        self.lock_for_removal();
+        io.tick_again();
+    }
+
+    /// Queues for the lock of the next step, ahead of every command from here on. Due whenever writes to a pending slot may have become possible.
+    pub(in crate::shard) fn lock_for_removal(&mut self) {
+        if self.cluster.removal.state == State::Unlocked && self.may_remove() {
+            self.cluster.removal.state = State::Locking;
+            self.acquire(&Claims::all(Mode::Exclusive), Waiter::SlotRemoval);
+        }
+    }
+
+    pub(in crate::shard) fn on_removal_lock(&mut self, io: &mut ShardIo, ticket: Ticket) {
+        self.cluster.removal.state = State::Locked(ticket);
+        io.tick_again();
+    }
+
+    fn may_remove(&self) -> bool {
+        self.role() == Role::Primary && !self.is_paused()
+    }
+
+    /// The removal's part of a tick.
+    #[cold]
+    pub(in crate::shard) fn tend_removal(&mut self, io: &mut ShardIo) {
+        if matches!(self.role(), Role::Replica { .. }) && self.cluster.topology().primary.is_some() {
+            self.cluster.removal.pending = SlotSet::default();
+        }
+        if !self.gates.behind {
+            self.lock_for_removal();
+            self.run_unlocked(io);
+        }
+        if let State::Locked(ticket) = self.cluster.removal.state {
+            if self.may_remove() && !self.gates.behind {
+                self.removal_step(io);
+                io.tick_again();
+            }
+            if !self.may_remove() || self.returned_slots().next().is_none() {
+                self.cluster.removal.state = State::Unlocked;
+                self.release_lock(ticket);
+            }
+        }
+        if self.cluster.removal.state == State::Unlocked && self.cluster.removal.pending.is_empty() {
+            let Removal { removed_keys, waiting, .. } = std::mem::take(&mut self.cluster.removal);
+            if removed_keys > 0 {
+                info!("Shard {} has removed {removed_keys} keys of slots that this node does not serve.", self.id);
+            }
+            waiting.into_iter().for_each(|sender| sender.send(()));
+        } else if self.gates.behind {
+            io.look_again();
+        }
+    }
+
+    /// Pending slots that clients may write to.
+    fn returned_slots(&self) -> impl Iterator<Item = u16> {
+        self.cluster.removal.pending.iter().filter(|slot| self.cluster.view.takes_writes(*slot))
+    }
+
+    fn removal_step(&mut self, io: &mut ShardIo) {
+        // Slots do not change their core from here to the end of the removal.
+        let own = if self.key_count() == 0 { 0..0 } else { self.data.keyspace.slots() };
+        let pending = &mut self.cluster.removal.pending;
+        *pending = pending.iter().filter(|slot| own.contains(slot)).collect();
+        let next = self.returned_slots().chain(self.cluster.removal.pending.iter());
+        let mut budget = REMOVED_A_STEP;
+        for slot in next.take(REMOVED_A_STEP / KEYS_A_LOOK).collect::<Vec<_>>() {
+            let keys = self.remove_from_slot(slot, budget);
+            self.log_deletions(&keys);
+            self.cluster.removal.removed_keys += keys.len();
+            budget -= keys.len();
+            if budget == 0 {
+                break;
+            }
+            self.cluster.removal.pending.remove(slot);
+        }
+        self.process_key_changes(io, None);
+    }
+
+    /// Removes up to `most` keys of a slot, from all databases.
+    fn remove_from_slot(&mut self, slot: u16, most: usize) -> Keys {
+        let (space, mut keys) = (&self.data.keyspace, Keys::new());
+        for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
+            space.keys_in_slot(db, slot, most - keys.len(), |key| keys.push((db, key.to_vec())));
+        }
+        for (db, key) in &keys {
+            self.data.view(*db, self.now_ms, false).discard(key);
+        }
+        self.data.changes += keys.len() as u64;
+        keys
+    }
+
+    fn log_deletions(&mut self, keys: &Keys) {
+        if self.data.log.is_on() && !keys.is_empty() {
+            for (db, key) in keys {
+                self.data.log.enter(1, |batch| batch.words(*db, &[b"DEL".as_slice(), key]));
+            }
+            self.note_unsaved();
+        }
+    }
+}

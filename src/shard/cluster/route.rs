@@ -1,0 +1,249 @@
+//! The rules of redirection, as functions of a topology. Their order and texts are those of Redis and Valkey.
+
+use std::sync::Arc;
+
+use crate::commands::traits::Traits;
+use crate::commands::{Command, Error, Flags, keys};
+use crate::config::{Config, EndpointType};
+use crate::resp::Args;
+use crate::session::Routing;
+use crate::slots::{Endpoint, NodeIndex, SLOTS, SlotSet, Topology, slot_of};
+
+/// Why a command does not run on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Redirect {
+    Moved(u16, NodeIndex),
+    Ask(u16, NodeIndex),
+    TryAgain,
+    CrossSlot,
+    Unassigned,
+    Down,
+    DownForWrites,
+}
+
+/// On which condition a slot is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Served {
+    Always,
+    /// If all keys are still here.
+    Migrating(NodeIndex),
+    /// If there is one key, or all are here already.
+    Importing,
+}
+
+/// What was found of the keys of a command or a block in an open slot.
+#[derive(Default)]
+pub struct Presence {
+    pub any_present: bool,
+    pub any_missing: bool,
+    pub several: bool,
+    /// MOVE or COPY to another database, where the destination may be on the other node.
+    pub crosses_databases: bool,
+}
+
+impl Served {
+    pub fn given(self, slot: u16, keys: &Presence) -> Result<(), Redirect> {
+        match self {
+            Served::Migrating(_) | Served::Importing if keys.crosses_databases => Err(Redirect::TryAgain),
+            Served::Migrating(_) if keys.any_missing && keys.any_present => Err(Redirect::TryAgain),
+            Served::Migrating(target) if keys.any_missing => Err(Redirect::Ask(slot, target)),
+            Served::Importing if keys.any_missing && keys.several => Err(Redirect::TryAgain),
+            Served::Always | Served::Migrating(_) | Served::Importing => Ok(()),
+        }
+    }
+}
+
+/// What a command or a block asks of the cluster.
+#[derive(Clone, Copy, Default)]
+pub struct Demand {
+    pub slot: Option<u16>,
+    /// Of the commands that name the slot.
+    traits: Traits,
+}
+
+impl Demand {
+    pub fn of(command: &Command, args: &Args<'_>) -> Result<Demand, Redirect> {
+        Demand::default().and(command, args)
+    }
+
+    pub fn and(mut self, command: &Command, args: &Args<'_>) -> Result<Demand, Redirect> {
+        let (mut names_any, mut crosses) = (false, false);
+        keys::for_each_routed(command, args, |index| {
+            let slot = slot_of(args.get(index));
+            names_any = true;
+            crosses |= *self.slot.get_or_insert(slot) != slot;
+        });
+        if names_any {
+            let flags = if moves_keys(command) { command.flags | Flags::ASKING } else { command.flags };
+            self.traits = self.traits.and(Traits::of_flags(flags));
+        }
+        if crosses { Err(Redirect::CrossSlot) } else { Ok(self) }
+    }
+
+    /// Scripts write if their own flags say so, which `traits` include.
+    pub fn with(mut self, traits: Traits) -> Demand {
+        if traits.flags().has(Flags::WRITE) && !self.writes() {
+            self.traits = self.traits.and(Traits::of_flags(Flags::WRITE));
+        }
+        self
+    }
+
+    fn writes(self) -> bool {
+        self.traits.flags().has(Flags::WRITE)
+    }
+
+    fn all_have(self, flag: Flags) -> bool {
+        !self.traits.lacking().has(flag)
+    }
+}
+
+/// MIGRATE runs on either side of an open slot, whichever keys are there.
+pub fn moves_keys(command: &Command) -> bool {
+    command.name == "migrate"
+}
+
+/// A topology, prepared for routing.
+#[derive(Default)]
+pub struct View {
+    pub topology: Arc<Topology>,
+    /// The slots of this node or its primary that are not open; none while the cluster is down.
+    stable: SlotSet,
+    is_replica: bool,
+}
+
+impl View {
+    pub fn new(topology: Arc<Topology>) -> View {
+        let mut view = View { is_replica: topology.primary.is_some(), topology, stable: SlotSet::default() };
+        let Topology { migrating, importing, is_down, .. } = &*view.topology;
+        if !is_down {
+            view.stable = (0..SLOTS).filter(|slot| view.is_of_shard(*slot)).collect();
+            migrating.keys().chain(importing.keys()).for_each(|slot| view.stable.remove(*slot));
+        }
+        view
+    }
+
+    /// Whether every command on this slot runs here: the shortcut past [`View::judge`] that nearly all take.
+    #[inline]
+    pub fn serves_all(&self, slot: u16) -> bool {
+        !self.is_replica && self.stable.contains(slot)
+    }
+
+    /// The same for a command that only reads.
+    #[inline]
+    pub fn serves_reads(&self, slot: u16, routing: Routing) -> bool {
+        routing.has(Routing::READ_ONLY) && self.stable.contains(slot)
+    }
+
+    pub fn is_mine(&self, slot: u16) -> bool {
+        self.topology.owner(slot) == Some(Topology::MYSELF)
+    }
+
+    /// Whether the slot belongs to this node or its primary.
+    pub fn is_of_shard(&self, slot: u16) -> bool {
+        self.topology.owner(slot) == Some(self.topology.primary.unwrap_or(Topology::MYSELF))
+    }
+
+    /// Whether any client may write to this slot here, while the cluster is up.
+    pub fn takes_writes(&self, slot: u16) -> bool {
+        self.is_mine(slot) || !self.is_replica && self.topology.importing.contains_key(&slot)
+    }
+
+    /// Whether both serve the same slots.
+    pub fn has_same_slots(&self, other: &View) -> bool {
+        let (a, b) = (&self.topology, &other.topology);
+        (a.is_down, a.primary, &a.importing, &a.owners) == (b.is_down, b.primary, &b.importing, &b.owners)
+    }
+
+    /// All that can be decided without looking at keys.
+    pub fn judge(&self, demand: Demand, routing: Routing, config: &Config) -> Result<Served, Redirect> {
+        let Some(slot) = demand.slot.filter(|slot| !self.serves_all(*slot)) else { return Ok(Served::Always) };
+        let topology = &*self.topology;
+        let owner = topology.owner(slot).ok_or(Redirect::Unassigned)?;
+        let is_pubsub = demand.all_have(Flags::PUBSUB);
+        if topology.is_down {
+            let is_allowed = if is_pubsub {
+                config.cluster_allow_pubsubshard_when_down
+            } else {
+                config.cluster_allow_reads_when_down
+            };
+            if !is_allowed {
+                return Err(Redirect::Down);
+            }
+            if demand.writes() {
+                return Err(Redirect::DownForWrites);
+            }
+        }
+        if self.is_replica && (demand.writes() || !(is_pubsub || routing.has(Routing::READ_ONLY))) {
+            return Err(Redirect::Moved(slot, owner));
+        }
+        if self.is_of_shard(slot) {
+            return Ok(topology.migrating.get(&slot).map_or(Served::Always, |target| Served::Migrating(*target)));
+        }
+        let asks = routing.has(Routing::ASKING) || demand.all_have(Flags::ASKING);
+        if asks && topology.importing.contains_key(&slot) {
+            Ok(Served::Importing)
+        } else {
+            Err(Redirect::Moved(slot, owner))
+        }
+    }
+
+    /// The reply to a client.
+    #[cold]
+    pub fn error(&self, redirect: Redirect, routing: Routing, config: &Config) -> Error {
+        let to = |code: &str, slot: u16, node: NodeIndex| {
+            let node = &self.topology.nodes[usize::from(node)];
+            Error::with(format!("{code} {slot} {}:{}", host(node, routing, config), port(node, slot, routing)))
+        };
+        match redirect {
+            Redirect::Moved(slot, node) => to("MOVED", slot, node),
+            Redirect::Ask(slot, node) => to("ASK", slot, node),
+            Redirect::TryAgain => Error::text("TRYAGAIN Multiple keys request during rehashing of slot"),
+            Redirect::CrossSlot => Error::text("CROSSSLOT Keys in request don't hash to the same slot"),
+            Redirect::Unassigned => Error::text("CLUSTERDOWN Hash slot not served"),
+            Redirect::Down => Error::text("CLUSTERDOWN The cluster is down"),
+            Redirect::DownForWrites => Error::text("CLUSTERDOWN The cluster is down and only accepts read commands"),
+        }
+    }
+}
+
+impl Redirect {
+    /// The error for a command that a script has called. No client may take it for a redirection: the script may have written already.
+    #[cold]
+    pub fn in_script(self, command: &str) -> Error {
+        match self {
+            Redirect::Moved(..) | Redirect::Ask(..) => {
+                Error::text("ERR Script attempted to access a non local key in a cluster node")
+            }
+            Redirect::TryAgain => Error::with(format!(
+                "ERR Unable to execute command '{command}' in script because undeclared keys were accessed during rehashing of the slot"
+            )),
+            Redirect::CrossSlot => Error::with(format!(
+                "ERR Command '{command}' in script attempted to access keys that don't hash to the same slot"
+            )),
+            Redirect::Unassigned => Error::text("ERR Script attempted to access a slot not served"),
+            Redirect::Down => Error::text("ERR Script attempted to execute a command while the cluster is down"),
+            Redirect::DownForWrites => {
+                Error::text("ERR Script attempted to execute a write command while the cluster is down and readonly")
+            }
+        }
+    }
+}
+
+fn host<'a>(node: &'a Endpoint, routing: Routing, config: &Config) -> &'a str {
+    let for_clients = if routing.has(Routing::IPV6) { &node.client_ipv6 } else { &node.client_ipv4 };
+    match config.cluster_preferred_endpoint_type {
+        EndpointType::Ip if for_clients.is_empty() => &node.ip,
+        EndpointType::Ip => for_clients,
+        EndpointType::Hostname if node.hostname.is_empty() => "?",
+        EndpointType::Hostname => &node.hostname,
+        EndpointType::Unknown => "",
+    }
+}
+
+fn port(node: &Endpoint, slot: u16, routing: Routing) -> u16 {
+    let uses_tls = routing.has(Routing::TLS);
+    let (for_clients, port) =
+        if uses_tls { (node.client_tls_port, node.tls_port) } else { (node.client_port, node.port) };
+    let core = node.cores.iter().find(|core| node.cores_use_tls == uses_tls && core.slots.contains(&slot));
+    core.map_or(if for_clients == 0 { port } else { for_clients }, |core| core.port)
+}
