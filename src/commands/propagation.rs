@@ -14,8 +14,14 @@ use crate::resp::write_command;
 /// A buffer that has grown beyond this is given back.
 const KEEP_BYTES: usize = 256 * 1024;
 
-/// Elements in one command of [`Ctx::propagate_in_chunks`], at most. Even, so that pairs stay together.
+/// Elements in one command of [`Ctx::propagate_in_chunks`], unless its head is long.
 const CHUNK_ELEMENTS: usize = 1024;
+
+/// How many elements follow a head that each command repeats: `usual`, or one for each byte of a longer head, so that the repetitions cost at most a byte
+/// an element. Even, so that pairs stay together.
+pub(super) fn chunk_elements(usual: usize, head: &[&[u8]]) -> usize {
+    usual.max(head.iter().map(|word| word.len()).sum()).next_multiple_of(2)
+}
 
 /// What of a command that changed data goes into the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -113,7 +119,7 @@ impl Ctx<'_> {
         let Some(propagation) = &mut self.propagation else { return };
         let mut elements = elements.peekable();
         while elements.peek().is_some() {
-            let chunk: Vec<E> = elements.by_ref().take(CHUNK_ELEMENTS).collect();
+            let chunk: Vec<E> = elements.by_ref().take(chunk_elements(CHUNK_ELEMENTS, head)).collect();
             let words = head.iter().copied().chain(chunk.iter().map(AsRef::as_ref));
             propagation.push_all(head.len() + chunk.len(), words);
         }

@@ -11,6 +11,7 @@ use hashbrown::HashMap;
 
 use super::keys::KeyRange;
 use super::options::int;
+use super::propagation::chunk_elements;
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::{EventClass, Held, KeyView, ValueRef};
@@ -492,16 +493,17 @@ const TOLD_TOGETHER: usize = 64 * 1024;
 /// to remove them.
 pub fn tell_stored(key: &[u8], result: &Texts, mut tell: impl FnMut(&[&[u8]])) {
     tell(&[b"DEL", key]);
-    for from in (0..result.len()).step_by(TOLD_TOGETHER) {
-        let elements = (from..result.len().min(from + TOLD_TOGETHER)).map(|at| result.element(at));
+    let together = chunk_elements(TOLD_TOGETHER, &[key]);
+    for from in (0..result.len()).step_by(together) {
+        let elements = (from..result.len().min(from + together)).map(|at| result.element(at));
         let words: Vec<&[u8]> = [&b"RPUSH"[..], key].into_iter().chain(elements).collect();
         tell(&words);
     }
 }
 
 /// How many commands [`tell_stored`] has.
-pub fn told(result: &Texts) -> usize {
-    1 + result.len().div_ceil(TOLD_TOGETHER)
+pub fn told(key: &[u8], result: &Texts) -> usize {
+    1 + result.len().div_ceil(chunk_elements(TOLD_TOGETHER, &[key]))
 }
 
 /// Replaces what is at the key with a list of the texts; none leave nothing there. Replies how many they are.

@@ -17,7 +17,7 @@ use crate::types::numbers::parse_i64;
 
 /// Arguments kept of a command.
 pub const MAX_ENTRY_ARGS: usize = 32;
-/// Bytes kept of an argument.
+/// Bytes kept of an argument, and of the client's name.
 pub const MAX_ARG_BYTES: usize = 128;
 /// Entries that SLOWLOG GET answers with when not asked for a number.
 const DEFAULT_GET: usize = 10;
@@ -109,7 +109,7 @@ impl CommandLog {
             value,
             args: trimmed(args),
             client_addr: sender.addr.to_owned(),
-            client_name: sender.name.to_owned(),
+            client_name: shortened(sender.name, MAX_ARG_BYTES),
         });
         self.trim();
     }
@@ -201,6 +201,13 @@ mod tests {
 
     fn plain(args: &OwnedArgs) -> Shown<'_> {
         Shown::of(None, &args.args())
+    }
+
+    #[test]
+    fn a_long_client_name_is_trimmed() {
+        let mut log = CommandLog::new(Arc::default(), 0, 1);
+        log.push(0, 0, &plain(&args(&["ping"])), Sender { name: &[b'n'; 1128], ..SENDER });
+        assert_eq!(log.entries()[0].client_name, format!("{}... (1000 more bytes)", "n".repeat(128)).into_bytes());
     }
 
     #[test]

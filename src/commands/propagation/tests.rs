@@ -201,3 +201,17 @@ fn several_commands_and_none() {
     propagation.begin(true);
     assert_eq!(propagation.form(), Propagated::Verbatim);
 }
+
+#[test]
+fn a_long_key_is_not_repeated_for_every_chunk() {
+    let (mut node, key) = (Node::new(), "k".repeat(100_000));
+    let members: String = (0..3000).map(|n| format!(" {n}")).collect();
+    for (key, commands) in [("short", 3), (&key, 1)] {
+        node.run(&format!("sadd {key}{members}"));
+        assert_eq!(node.propagated(&format!("spop {key} 2999")).len(), commands);
+    }
+    node.run(&format!("sadd source{members}"));
+    let gets = " get #".repeat(23);
+    assert_eq!(node.propagated(&format!("sort source{gets} store short")).len(), 3);
+    assert_eq!(node.propagated(&format!("sort source{gets} store {key}")).len(), 2);
+}

@@ -54,7 +54,7 @@ impl Shard {
     /// Propagates what was stored.
     fn log_sorted(&mut self, call: &Call, key: &[u8], result: &Texts) {
         let write = |batch: &mut LogBatch| tell_stored(key, result, |words| batch.words(call.database, words));
-        self.log_for_call(call, |shard| shard.data.log.enter(told(result), write));
+        self.log_for_call(call, |shard| shard.data.log.enter(told(key, result), write));
     }
 }
 
