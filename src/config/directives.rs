@@ -63,6 +63,8 @@ macro_rules! directives {
             pub sentinel: Option<Vec<SentinelLine>>,
             /// Certificates and keys, wherever the directives turn TLS on. Whoever changes those calls [`Config::load_tls`].
             pub tls: Option<tls::Context>,
+            /// [`Config::has_tls_core_endpoints`] before the last CONFIG SET.
+            pub(super) had_tls_core_endpoints: bool,
             /// There was a line `save`: others add to it.
             pub(super) has_save_points: bool,
             /// Values of directives that change nothing, where they are not the default.
@@ -94,6 +96,7 @@ macro_rules! directives {
                     rewritten_users: None,
                     sentinel: None,
                     tls: None,
+                    had_tls_core_endpoints: false,
                     has_save_points: false,
                     kept: BTreeMap::new(),
                     $($field: Default::default(),)*

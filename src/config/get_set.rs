@@ -40,6 +40,7 @@ pub fn set<S: AsRef<[u8]>>(
 ) -> Result<(Config, Vec<Changed>), String> {
     let directives = check_names(config, pairs, origin)?;
     let mut new = config.clone();
+    new.had_tls_core_endpoints = config.has_tls_core_endpoints();
     for (directive, (name, value)) in directives.iter().zip(pairs) {
         let known = directive.names().find(|known| known.as_bytes().eq_ignore_ascii_case(name.as_ref()));
         assign(directive, &mut new, value.as_ref())

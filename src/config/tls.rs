@@ -81,8 +81,9 @@ impl Config {
         [("tcp", self.port), ("tls", self.tls_port)].into_iter().filter(|(_, port)| *port != 0)
     }
 
-    /// Whether the core endpoints use TLS. A node whose only port is `tls-port` has no plain ones, and closing that port does not make them plain.
+    /// Whether the core endpoints use TLS. A node whose only port is `tls-port` has no plain ones, and only opening `port` makes them plain.
     pub fn has_tls_core_endpoints(&self) -> bool {
-        self.tls_cluster || (self.port == 0 && (self.tls_port != 0 || !self.tls_cert_file.is_empty()))
+        let knows_tls = self.tls_port != 0 || !self.tls_cert_file.is_empty() || self.had_tls_core_endpoints;
+        self.tls_cluster || (self.port == 0 && knows_tls)
     }
 }

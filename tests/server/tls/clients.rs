@@ -117,7 +117,10 @@ fn a_node_without_a_plain_port_has_no_plain_core_endpoints() {
     for port in [server.port, base, base + 1] {
         assert_eq!(pki.connect(port, ALICE).cmd("PING"), pong());
     }
-    pki.connect(base, ALICE).ok("CONFIG SET tls-port 0");
+    let mut admin = pki.connect(base, ALICE);
+    admin.ok("CONFIG SET tls-port 0");
+    assert_eq!(exchange(base, b"QUIT\r\n"), b"");
+    assert!(!admin.argv(&["CONFIG", "SET", "tls-replication", "no", "tls-cert-file", ""]).is_error());
     assert_eq!(exchange(base, b"QUIT\r\n"), b"");
 }
 
