@@ -1,6 +1,6 @@
 //! A user: how it logs in, and its selectors.
 
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use subtle::{Choice, ConstantTimeEq};
 
 use super::limits::MAX_RULES;
@@ -184,7 +184,9 @@ pub(super) struct PasswordHash([u8; 32]);
 
 impl PasswordHash {
     pub fn of(password: &[u8]) -> PasswordHash {
-        PasswordHash(Sha256::digest(password).into())
+        let mut hash = [0; SHA256_OUTPUT_LEN];
+        hash.copy_from_slice(digest(&SHA256, password).as_ref());
+        PasswordHash(hash)
     }
 
     fn parse(hex: &[u8]) -> Result<PasswordHash, RuleError> {
