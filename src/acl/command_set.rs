@@ -13,7 +13,7 @@ const FOREIGN: &str = "\
     cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots \
     cluster|forget cluster|links cluster|meet cluster|myshardid cluster|replicas cluster|replicate cluster|reset \
     cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves cluster|slot-stats \
-    module|load module|loadex module|unload";
+   ";
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Sign {

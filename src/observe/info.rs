@@ -458,7 +458,7 @@ mod tests {
             Listener { name: "unix".into(), bind: vec!["/run/basalt.sock".into()], port: None },
         ];
         let text = render(&node, &parse(&["server"]));
-        assert!(text.starts_with("# Server\r\nredis_version:7.2.4\r\nbasalt_version:0.1.0\r\n"));
+        assert!(text.starts_with("# Server\r\nredis_version:7.4.6\r\nbasalt_version:0.1.0\r\n"));
         assert!(text.ends_with(
             "listener0:name=tcp,bind=127.0.0.1,bind=-::1,port=6379\r\nlistener1:name=unix,bind=/run/basalt.sock\r\n"
         ));

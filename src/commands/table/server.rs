@@ -317,6 +317,13 @@ const MEMORY: &[Command] = &[
     help(Group::Server, Handler::Server(Server::Memory), "4.0.0"),
 ];
 
+const NO_MODULES: &str = "Fails, since modules are not supported.";
+
+const fn change_module(name: &'static str, arity: i16) -> Command {
+    command(name, arity, Server::Modules)
+        .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER))
+}
+
 const MODULE: &[Command] = &[
     command("list", 2, Server::Modules)
         .about(
@@ -326,6 +333,11 @@ const MODULE: &[Command] = &[
         )
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::BARRIER))
         .tips(&[RANDOM_ORDER]),
+    change_module("load", -3).about("4.0.0", CONSTANT, NO_MODULES).syntax("path [arg [arg ...]]"),
+    change_module("loadex", -3)
+        .about("7.0.0", CONSTANT, NO_MODULES)
+        .syntax("path [CONFIG name value [CONFIG name value ...]] [ARGS args [args ...]]"),
+    change_module("unload", 3).about("4.0.0", CONSTANT, NO_MODULES).syntax("name"),
     help(Group::Server, Handler::Server(Server::Modules), "5.0.0"),
 ];
 

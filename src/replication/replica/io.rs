@@ -17,7 +17,7 @@ use super::standing::Standing;
 use super::stream::Stream;
 use super::sync::Sync;
 use crate::base::clock;
-use crate::commands::identity::REDIS_VERSION;
+use crate::commands::identity::REPLICA_VERSION;
 use crate::config::{Config, PrimaryAddress, PropagationErrors};
 use crate::net::{Links, Target};
 use crate::observe::replication::{LinkState, LinkStatus, Status};
@@ -159,7 +159,7 @@ fn settings(config: &Config) -> Settings {
         },
         announce_ip: config.replica_announce_ip.clone(),
         frames: true,
-        version: REDIS_VERSION.to_owned(),
+        version: REPLICA_VERSION.to_owned(),
     }
 }
 

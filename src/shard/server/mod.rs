@@ -119,9 +119,8 @@ impl Shard {
                 lolwut::lolwut(&mut Writer::new(out, client.session.proto), args, random_u64())
             }),
             Server::Acl => self.acl_command(client, id, args),
-            Server::Modules => self.answer(client, id, args, |_, client, out| {
-                Writer::new(out, client.session.proto).array(0);
-                Ok(())
+            Server::Modules => self.answer(client, id, args, |shard, client, out| {
+                module(shard.commands.get(id).name, &mut Writer::new(out, client.session.proto))
             }),
             Server::Command => self.answer(client, id, args, |shard, client, out| {
                 let mut out = Writer::new(out, client.session.proto).up_to(shard.dispatch.most_reply_bytes);
@@ -203,6 +202,16 @@ fn refusal_in_cluster(server: Server) -> Option<Error> {
         Server::SwapDb => Some(Error::text("ERR SWAPDB is not allowed in cluster mode")),
         _ => None,
     }
+}
+
+/// MODULE on a node that cannot have any.
+fn module(subcommand: &str, out: &mut Writer<'_>) -> Outcome {
+    match subcommand {
+        "list" => out.array(0),
+        "unload" => return Err(Error::text("ERR Error unloading module: no such module with that name")),
+        _ => return Err(Error::text("ERR Error loading the extension. This server does not support modules.")),
+    }
+    Ok(())
 }
 
 /// Runs a command that asks other cores on behalf of a script. `None` for one that needs a client.
