@@ -99,7 +99,6 @@ pub(super) static ABSENT: &[Directive] = &[
 
     off(&["locale-collate"], TEXT, &[""], Runtime, Process, "collation by locale"),
 
-    kept(&["key-load-delay"], Kind::Number { min: i32::MIN as i64, max: i32::MAX as i64 }, "0", Runtime, Persistence, "No effect."),
     kept(&["loading-process-events-interval-bytes"], Kind::Bytes { min: 1024, max: i32::MAX as u64 }, "2mb", Runtime, Persistence, "No effect."),
     kept(&["rdb-del-sync-files"], YES_NO, "no", Runtime, Persistence, "No effect."),
     kept(&["sanitize-dump-payload"], Kind::Choice(&["no", "yes", "clients"]), "no", Runtime, Persistence, "No effect: payloads are always checked."),

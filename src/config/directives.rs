@@ -324,6 +324,9 @@ directives! {
     /// For tests: microseconds that saving a key takes longer.
     rdb_key_save_delay: i32 =
         ("rdb-key-save-delay", [], Kind::Number { min: i32::MIN as i64, max: i32::MAX as i64 }, "0", Runtime, Persistence),
+    /// For tests: microseconds that loading a key of a snapshot takes longer.
+    key_load_delay: i32 =
+        ("key-load-delay", [], Kind::Number { min: i32::MIN as i64, max: i32::MAX as i64 }, "0", Runtime, Persistence),
     /// Whether every write is appended to a file, from which a node that starts has everything back.
     appendonly: bool = ("appendonly", [], Kind::YesNo, "no", Runtime, Persistence),
     /// What the names of the append-only file's parts begin with.

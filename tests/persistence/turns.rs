@@ -305,3 +305,17 @@ fn flushall_ends_a_snapshot_without_save_points_too() {
     wait_until("it is given up", || node.info().number("rdb_bgsave_in_progress") == 0);
     assert_eq!(node.info().number("rdb_saves"), 0);
 }
+
+#[test]
+fn key_delays_hold_up_a_full_synchronisation() {
+    for directive in ["rdb-key-save-delay", "key-load-delay"] {
+        let [primary, replica] = [(); 2].map(|()| Node::start(Kind::Basalt(2), &[(directive, "1000000000")]));
+        primary.conn().ok("SET a 1");
+        replica.replicate(primary.port);
+        wait_until("it loads", || replica.info().number("loading") == 1);
+        let mut conn = primary.conn();
+        conn.ok("SET b 1");
+        assert_eq!(conn.ok("WAIT 1 100").int(), 0, "{directive}");
+        assert!(!replica.info().link_up(), "{directive}");
+    }
+}

@@ -8,8 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use tracing::{info, warn};
@@ -33,8 +32,7 @@ use crate::snapshot::{Chunk, SnapshotFormat};
 pub type Saved = Result<(), Error>;
 
 pub(super) enum Job {
-    /// `delay`: as long as the thread is to take in addition (`rdb-key-save-delay`).
-    Write { bytes: Bytes, delay: Duration },
+    Write(Bytes),
     /// It is whole. With a path it takes the place of what is there.
     Finish(Option<PathBuf>),
 }
@@ -56,8 +54,6 @@ pub(super) struct Saving {
     /// The thread with the file, once it is known where that is to be.
     file: Option<Worker<Job, Done>>,
     answers: Vec<Answer<Saved>>,
-    /// Keys that were not given to the thread: it takes longer for each with `rdb-key-save-delay`.
-    keys: u64,
     /// The thread is to finish the file.
     is_finishing: bool,
     /// The thread need not go on if not.
@@ -96,11 +92,7 @@ fn work(place: Option<PathBuf>, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> imp
             },
         };
         match job {
-            Job::Write { bytes, delay } => {
-                let end = Instant::now() + delay;
-                while is_wanted.load(Ordering::Relaxed) && Instant::now() < end {
-                    thread::sleep((end - Instant::now()).min(Duration::from_millis(5)));
-                }
+            Job::Write(bytes) => {
                 open.write(&bytes)?;
                 file = Some(open);
                 Ok(Done::Written(bytes.len()))
@@ -138,7 +130,6 @@ impl Replication {
             cut: None,
             file: None,
             answers,
-            keys: 0,
             is_finishing: false,
             is_wanted: Arc::new(AtomicBool::new(true)),
         };
@@ -220,18 +211,15 @@ impl Replication {
         if saving.snapshot.stage == Stage::Starting {
             return saving.snapshot.put_off(chunk);
         }
-        saving.keys += chunk.records;
         saving.snapshot.chunk(chunk, self.shared.shards());
         self.write_snapshot();
         self.finish_snapshot(io);
     }
 
     fn write_snapshot(&mut self) {
-        let delay_us = u64::try_from(self.config.rdb_key_save_delay).unwrap_or(0);
-        let Some(Saving { snapshot, sink, file: Some(file), keys, .. }) = &mut self.files.saving else { return };
+        let Some(Saving { snapshot, sink, file: Some(file), .. }) = &mut self.files.saving else { return };
         while let Some(bytes) = snapshot.next_for(*sink) {
-            let delay = Duration::from_micros(delay_us.saturating_mul(std::mem::take(keys)));
-            file.give(Job::Write { bytes, delay });
+            file.give(Job::Write(bytes));
         }
     }
 

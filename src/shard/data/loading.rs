@@ -5,12 +5,16 @@
 //!
 //! Each data set has an identifier, so that what belongs to one that was given up is told from the next.
 
+use std::time::{Duration, Instant};
+
 use super::own_expiries::OwnExpiries;
+use super::snapshot::key_delay;
 use crate::commands::Error;
 use crate::keyspace::{Incoming, KeyHash, Kind, NewCollection, NewStr, Policy, Value};
 use crate::rdb::frame::{Frame, decode_frame};
 use crate::rdb::{self, Reason, Record, Records, Text};
 use crate::script::Libraries;
+use crate::shard::control::Control;
 use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::role::{Loading, Role};
 use crate::shard::{Shard, ShardIo};
@@ -100,6 +104,8 @@ pub struct Load {
     libraries: Libraries,
     /// For what frames hold.
     scratch: Vec<u8>,
+    /// When the parcels so far count as loaded, with `key-load-delay`.
+    delayed_until: Instant,
 }
 
 impl Shard {
@@ -117,6 +123,7 @@ impl Shard {
             incoming: self.data.keyspace.incoming(),
             libraries: Libraries::default(),
             scratch: Vec::new(),
+            delayed_until: Instant::now(),
         }));
         if flush {
             let garbage = self.data.keyspace.flush_all();
@@ -125,6 +132,27 @@ impl Shard {
             self.all_changed(io, 2 * id);
         }
         self.set_loading(loading);
+    }
+
+    /// Loads a parcel, and reports that to the replication executor.
+    pub(in crate::shard) fn on_parcel(&mut self, io: &mut ShardIo, id: u64, parcel: &Parcel) {
+        let loaded = self.load(id, parcel).map_err(|error| error.to_string());
+        let delay = loaded
+            .as_ref()
+            .map_or(Duration::ZERO, |keys| key_delay(self.config.key_load_delay, *keys, self.shared.shards()));
+        let report = Control::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
+        match (self.executor(), &mut self.data.load) {
+            (Some((core, tasks)), Some(load)) if !delay.is_zero() => {
+                let now = Instant::now();
+                load.delayed_until = load.delayed_until.max(now) + delay;
+                let delay = load.delayed_until - now;
+                tasks.spawn(async move {
+                    core.tasks.sleep(delay).await;
+                    core.with(|shard, io| shard.tell_replication(io, report));
+                });
+            }
+            _ => self.tell_replication(io, report),
+        }
     }
 
     /// Takes in a part of a data set, all of keys of this core; how many. Parts of another one than that which is being loaded are dropped.

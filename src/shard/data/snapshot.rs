@@ -88,6 +88,8 @@ enum Turn {
     Again,
     /// When clients have had their share of the time.
     AfterRest,
+    /// `rdb-key-save-delay`.
+    After(Duration),
     Wait(Receiver<()>),
     Over,
 }
@@ -98,6 +100,7 @@ async fn send(core: Rc<Core<Shard>>, id: u64) {
         match core.with(|shard, io| shard.snapshot_turn(io, id)) {
             Turn::Again => core.tasks.turn().await,
             Turn::AfterRest => core.tasks.sleep((began.elapsed() * REST_TURNS).min(MAX_REST)).await,
+            Turn::After(delay) => core.tasks.sleep(delay).await,
             Turn::Wait(credit) => drop(credit.await),
             Turn::Over => return,
         }
@@ -183,13 +186,14 @@ impl Shard {
                 }
             }
         };
+        let delay = key_delay(self.config.rdb_key_save_delay, chunk.records, self.shared.shards());
         self.send_chunk(io, chunk);
         self.count_snapshot();
         if self.gates.behind {
             // Writers may go on.
             io.tick_again();
         }
-        self.next_turn()
+        if delay.is_zero() { self.next_turn() } else { Turn::After(delay) }
     }
 
     /// When the snapshot goes on.
@@ -279,6 +283,11 @@ impl Shard {
         self.abort_snapshot(id);
         self.tell_replication(io, Control::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
     }
+}
+
+/// How long one of several cores that work side by side waits after `keys`, so that the node takes `delay_us` more for each.
+pub(super) fn key_delay(delay_us: i32, keys: u64, cores: usize) -> Duration {
+    Duration::from_micros(u64::try_from(delay_us).unwrap_or(0).saturating_mul(keys).saturating_mul(cores as u64))
 }
 
 fn empty(id: u64, shard: usize) -> Chunk {

@@ -123,10 +123,7 @@ impl Shard {
                 let keys = self.key_count();
                 self.tell_replication(io, Control::KeysCounted { id, keys });
             }
-            Order::Load { id, parcel } => {
-                let result = self.load(id, &parcel).map(drop).map_err(|error| error.to_string());
-                self.tell_replication(io, Control::ParcelLoaded { id, bytes: parcel.len(), result });
-            }
+            Order::Load { id, parcel } => self.on_parcel(io, id, &parcel),
         }
     }
 
