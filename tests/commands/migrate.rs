@@ -99,7 +99,11 @@ fn keys_in_flight_are_locked_and_survive_a_failing_target() {
     expect(&mut link, "RESTORE", "+O");
     writer.send(&["INCR", "a"]).unwrap();
     assert_eq!(watcher.ok("INCR {a}2").int(), 21);
+    watcher.send_raw(b"CLIENT PAUSE 60000 WRITE\r\nCLIENT UNPAUSE\r\n").unwrap();
+    source.info();
+    assert!(watcher.read_if_there().unwrap().is_none(), "the key would be deleted in the pause");
     link.send_raw(b"K\r\n").unwrap();
+    assert_eq!([watcher.read().unwrap().text(), watcher.read().unwrap().text()], ["OK", "OK"]);
     assert_eq!((conn.read().unwrap().text(), writer.read().unwrap().int()), ("OK".into(), 1));
 
     // The cached link turns out to be dead; on the next one only the first key is confirmed.

@@ -335,6 +335,7 @@ async fn pause(call: Rc<Call>) -> Result<Out, Error> {
         let pause = Pause { until_ms: request.until_ms as u64, writes_only: request.mode == PauseMode::Write };
         call.here(|shard, _| shard.no_script_is_busy())?;
         call.on_all(|shard, _| shard.begin_pending_pause()).await;
+        super::migrate::await_transfers(&call, pause.until_ms).await;
         let waited = await_writing_scripts(&call, pause.until_ms).await;
         let is_granted = waited.is_ok();
         call.on_all(move |shard, _| {

@@ -25,6 +25,9 @@ use crate::shard::fanout::{Call, SHUTTING_DOWN, written};
 use crate::shard::limits::MIGRATE_BATCH_BYTES;
 use crate::types::numbers::parse_u64;
 
+/// How often CLIENT PAUSE looks whether keys are still in flight.
+const PAUSE_POLL: Duration = Duration::from_millis(1);
+
 type Key = Vec<u8>;
 
 pub async fn migrate(call: Rc<Call>) -> Result<Out, Error> {
@@ -32,6 +35,7 @@ pub async fn migrate(call: Rc<Call>) -> Result<Out, Error> {
     let options = Options::parse(&args)?;
     let keys = options.keys.clone().map(|at| args.get(at));
     let lock = call.lock_keys(keys.clone()).await?;
+    call.here(|shard, _| shard.migrate_pool.transfers += 1);
     let mut transfer = Transfer { call: &call, options, lease: None, restored: Vec::new(), refusal: None };
     let sent = transfer.send_all(by_core(&call, keys)).await;
     let Transfer { options, lease, restored, refusal, .. } = transfer;
@@ -39,12 +43,21 @@ pub async fn migrate(call: Rc<Call>) -> Result<Out, Error> {
         call.here(|shard, io| shard.migrate_pool.release(io, lease));
     }
     let deleted = if options.copy { Ok(()) } else { delete(&call, &restored).await };
+    call.here(|shard, _| shard.migrate_pool.transfers -= 1);
     call.unlock(lock);
     refusal.map_or(sent, Err).and(deleted)?;
     written(call.proto, |out| {
         out.simple(if restored.is_empty() { "NOKEY" } else { "OK" });
         Ok(())
     })
+}
+
+/// For CLIENT PAUSE, in which no key may be deleted: waits until none are in flight, or the pause would be over.
+pub async fn await_transfers(call: &Call, until_ms: u64) {
+    while call.on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.now() < until_ms).await.contains(&true)
+    {
+        call.core.tasks.sleep(PAUSE_POLL).await;
+    }
 }
 
 /// The cores that own any of `keys`, each with its own.

@@ -115,6 +115,8 @@ struct InFlight {
 }
 
 pub struct MigratePool {
+    /// Calls of this core that have locked their keys.
+    pub(super) transfers: usize,
     net: Links,
     links: HashMap<SocketId, Link>,
     /// Least recently used first.
@@ -123,7 +125,7 @@ pub struct MigratePool {
 
 impl Default for MigratePool {
     fn default() -> MigratePool {
-        MigratePool { net: Links::new(RESOLVER_TOKEN), links: HashMap::new(), cached: VecDeque::new() }
+        MigratePool { transfers: 0, net: Links::new(RESOLVER_TOKEN), links: HashMap::new(), cached: VecDeque::new() }
     }
 }
 
