@@ -12,7 +12,7 @@ const FOREIGN: &str = "\
     asking client|import-source cluster|addslots cluster|addslotsrange cluster|bumpepoch \
     cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots \
     cluster|forget cluster|links cluster|meet cluster|myshardid cluster|replicas cluster|replicate cluster|reset \
-    cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves cluster|slot-stats \
+    cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves \
    ";
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

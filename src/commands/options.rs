@@ -7,6 +7,7 @@ use std::ops::Range;
 use super::{Ctx, Error};
 use crate::keyspace::Expiry;
 use crate::resp::Args;
+use crate::slots::SLOTS;
 use crate::types::numbers::parse_i64;
 
 /// What `word` stands for in a table of keywords, in any case.
@@ -19,6 +20,12 @@ pub fn keyword<T: Copy>(word: &[u8], keywords: &[(&[u8], T)]) -> Option<T> {
 #[inline]
 pub fn int(arg: &[u8]) -> Result<i64, Error> {
     parse_i64(arg).ok_or(Error::NotInteger)
+}
+
+/// A hash slot.
+pub fn slot(arg: &[u8]) -> Result<u16, Error> {
+    let slot = parse_i64(arg).and_then(|slot| u16::try_from(slot).ok());
+    slot.filter(|slot| *slot < SLOTS).ok_or(Error::text("ERR Invalid or out of range slot"))
 }
 
 /// The index of one of `databases` databases.

@@ -217,6 +217,7 @@ pub enum Server {
     Sunsubscribe,
     Unsubscribe,
     // several cores
+    ClusterScan,
     DbSize,
     FlushAll,
     FlushDb,

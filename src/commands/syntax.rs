@@ -428,6 +428,7 @@ const DOUBLES: &[&str] = &["float", "height", "latitude", "longitude", "radius",
 
 /// ((command, value), type) where the name alone misleads.
 const SPECIAL_KINDS: &[((&str, &str), Kind)] = &[
+    (("clusterscan", "cursor"), Kind::String),
     (("incrbyfloat", "increment"), Kind::Double),
     (("setbit", "value"), Kind::Integer),
     (("bitfield", "value"), Kind::Integer),

@@ -239,6 +239,30 @@ impl Keyspace {
         count
     }
 
+    /// The keys of all databases in each of these slots. A segment that several of them share is read once.
+    pub fn count_by_slot(&self, slots: Range<u16>) -> Vec<u64> {
+        let mut counts = vec![0; slots.len()];
+        let mut add = |slot: u16, keys: usize| {
+            if slots.contains(&slot) {
+                counts[usize::from(slot - slots.start)] += keys as u64;
+            }
+        };
+        for table in self.tables.iter().filter(|table| table.len() > 0) {
+            let mut at = table.enter(super::first_position(slots.start));
+            while let Some(position) = at.filter(|position| super::slot_at(*position) < slots.end) {
+                let (number, end) = table.segment_at(position);
+                let segment = table.segment(number);
+                if segment.free_bits() < super::first_position(1) {
+                    add(super::slot_at(position), segment.len());
+                } else {
+                    segment.iter().for_each(|entry| add(crate::slots::slot_of(entry.key()), 1));
+                }
+                at = table.behind(end);
+            }
+        }
+        counts
+    }
+
     /// Up to so many keys of a database in a slot, for CLUSTER GETKEYSINSLOT.
     pub fn keys_in_slot(&self, db: usize, slot: u16, most: usize, mut emit: impl FnMut(&[u8])) {
         let mut left = most;

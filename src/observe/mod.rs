@@ -23,4 +23,5 @@ pub mod monitor;
 pub mod persistence;
 pub mod replication;
 mod replication_text;
+pub mod slot_stats;
 pub mod stats;

@@ -50,6 +50,7 @@ impl Needs {
             ) => Needs::Home,
             Handler::Server(
                 Server::Cluster
+                | Server::ClusterScan
                 | Server::DbSize
                 | Server::Debug
                 | Server::Eval

@@ -79,6 +79,9 @@ pub const GATHER_TICKS: u32 = 4;
 /// it, whose `proto-max-bulk-len` may be another.
 pub const MAX_STRING_BYTES: u64 = crate::resp::parser::MAX_BULK_BYTES;
 
+/// Slots whose keys CLUSTER SLOT-STATS counts before the core serves others. Each takes at most one segment of each database.
+pub const SLOTS_COUNTED_A_TURN: u16 = 64;
+
 /// RESTORE commands that MIGRATE serialises in one turn of a core. It goes on when the target has answered them.
 pub const MIGRATE_BATCH_BYTES: usize = 1 << 20;
 /// The longest reply of a target of MIGRATE. A longer one is an I/O error.

@@ -1,21 +1,25 @@
-//! What a core measures of its commands: durations, counts, the command logs, hot keys and the latency monitor.
+//! What a core measures of its commands: durations, counts, the command logs, hot keys, slot statistics and the latency monitor.
 //!
-//! A command pays one comparison for the last three, [`Metrics::observes`]. While sizes are logged or hot keys are tracked, every command passes it.
+//! A command pays one comparison for the last four, [`Metrics::observes`]. While sizes are logged or hot keys or slots are tracked, every command passes it.
+
+use std::sync::atomic::Ordering;
 
 use super::{Shard, Shared};
 use crate::base::clock::{self, TickRate};
 use crate::base::sys::CpuTime;
-use crate::commands::Flags;
 use crate::commands::lookup::CommandId;
 use crate::commands::secrets::Shown;
+use crate::commands::{Command, Flags, keys};
 use crate::config::Config;
 use crate::observe::commandlog::{CommandLog, Kind, Sender};
 use crate::observe::hotkeys::{Cost, HotKeys, Times};
 use crate::observe::latency::LatencyMonitor;
+use crate::observe::slot_stats::{SlotStats, Usage};
 use crate::observe::stats::{LatencyTracking, ShardStats};
 use crate::resp::Args;
 use crate::session::batch::Response;
 use crate::session::client::Client;
+use crate::slots::slot_of;
 
 pub struct Metrics {
     pub stats: ShardStats,
@@ -23,10 +27,11 @@ pub struct Metrics {
     logs: [CommandLog; Kind::COUNT],
     /// From HOTKEYS START until HOTKEYS RESET.
     hot_keys: Option<Box<HotKeys>>,
+    pub slots: SlotStats,
     pub latency: LatencyMonitor,
     /// From this duration on a command log or the latency monitor looks at a command.
     logged_from_nanoseconds: u64,
-    /// The same, but 0 while hot keys are tracked.
+    /// The same, but 0 while hot keys or slots are tracked.
     observed_from_nanoseconds: u64,
     rate: TickRate,
     /// When the tick and the running command began, in clock ticks.
@@ -40,6 +45,7 @@ impl Metrics {
             stats: ShardStats::new(commands),
             logs: shared.next_log_ids.clone().map(|ids| CommandLog::new(ids, -1, 0)),
             hot_keys: None,
+            slots: SlotStats::default(),
             latency: LatencyMonitor::new(config.latency_monitor_threshold),
             logged_from_nanoseconds: 0,
             observed_from_nanoseconds: 0,
@@ -61,6 +67,7 @@ impl Metrics {
             self.log(kind).set_max_len(max_len as usize);
         }
         self.latency.set_threshold_ms(config.latency_monitor_threshold);
+        self.slots.turn(config.cluster_slot_stats_enabled && (config.cluster_enabled || config.core_endpoints));
         self.logged_from_nanoseconds = logged_from_nanoseconds(config);
         self.update_threshold();
         self.stats.set_latency_tracking(if config.latency_tracking {
@@ -71,7 +78,7 @@ impl Metrics {
     }
 
     fn update_threshold(&mut self) {
-        let tracks = self.hot_keys().is_some_and(HotKeys::is_active);
+        let tracks = self.slots.is_on() || self.hot_keys().is_some_and(HotKeys::is_active);
         self.observed_from_nanoseconds = if tracks { 0 } else { self.logged_from_nanoseconds };
     }
 
@@ -159,7 +166,7 @@ impl Metrics {
 }
 
 impl Shard {
-    /// Shows a command that has run to the command logs, the hot keys and the latency monitor.
+    /// Shows a command that has run to the command logs, the hot keys, the slot statistics and the latency monitor.
     #[cold]
     pub(super) fn observe(
         &mut self,
@@ -189,8 +196,22 @@ impl Shard {
         {
             hot_keys.record(command, args, Cost { nanoseconds, bytes: request_bytes + reply_bytes });
         }
+        if self.metrics.slots.is_on() && !client.session.modes.applies {
+            self.count_for_slot(command, args, Usage { nanoseconds, bytes_in: request_bytes, bytes_out: reply_bytes });
+        }
         let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };
         self.metrics.latency.observe(event, now_s, nanoseconds / 1_000_000);
+    }
+
+    /// What a write propagates is estimated by its request: measuring it would cost every write.
+    fn count_for_slot(&mut self, command: &Command, args: &Args<'_>, mut usage: Usage) {
+        let mut first = None;
+        keys::for_each_routed(command, args, |index| first = first.or(Some(index)));
+        let Some(first) = first else { return };
+        if command.flags.has(Flags::WRITE) {
+            usage.bytes_out += usage.bytes_in * self.shared.replicas.load(Ordering::Relaxed) as u64;
+        }
+        self.metrics.slots.add(slot_of(args.get(first)), usage);
     }
 }
 

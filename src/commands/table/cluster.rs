@@ -102,6 +102,15 @@ pub const COMMANDS: &[Command] = &[
                 .syntax("node-id")
                 .tips(&[RANDOM])
                 .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
+            cluster("slot-stats", -4)
+                .about(
+                    "8.0.0",
+                    "O(N*log(N)) where N is the number of slots.",
+                    "Returns the keys and the usage of hash slots.",
+                )
+                .syntax("<SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>")
+                .flags(Flags::LOADING)
+                .tips(&[RANDOM, ALL_SHARDS]),
             cluster("slots", 2)
                 .about("3.0.0", BY_NODES, "Lists the ranges of hash slots with the nodes that serve them.")
                 .flags(Flags::LOADING)
@@ -109,6 +118,17 @@ pub const COMMANDS: &[Command] = &[
                 .deprecated("7.0.0", "`CLUSTER SHARDS`"),
             help(Group::Cluster, Handler::Server(Server::Cluster), "5.0.0"),
         ]),
+    Command::new("clusterscan", -2, Group::Cluster, Handler::Server(Server::ClusterScan))
+        .about(
+            "9.1.0",
+            "O(1) a call, O(N) for all N keys of the cluster.",
+            "Walks over the keys of all nodes in small steps.",
+        )
+        .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]")
+        .flags(READ.or(Flags::BARRIER))
+        .acl(Acl::KEYSPACE)
+        .keys(&[first(KeyAccess::NOT_KEY)])
+        .tips(&[RANDOM, SPECIAL_REQUEST, SPECIAL_RESPONSE]),
     read_mode("readonly").about("3.0.0", CONSTANT, "Lets this connection read from a replica without a redirection."),
     read_mode("readwrite").about("3.0.0", CONSTANT, "Ends what READONLY began."),
 ];

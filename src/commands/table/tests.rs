@@ -46,6 +46,8 @@ const NEWER: &[&str] = &[
     "client|capa",
     "client|no-touch",
     "client|setinfo",
+    "clusterscan",
+    "cluster|slot-stats",
     "commandlog",
     "commandlog|get",
     "commandlog|help",

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::commands::Error;
 use crate::commands::identity::Mode;
+use crate::commands::options::slot;
 use crate::resp::Args;
 use crate::slots::SLOTS;
 use crate::types::numbers::parse_i64;
@@ -85,8 +86,7 @@ fn parse_slots(args: &Args<'_>, at: usize) -> Result<Vec<u16>, Error> {
     }
     let mut slots = BTreeSet::new();
     for word in args.iter_from(at + 1).take(count) {
-        let slot = parse_i64(word).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
-        if !slots.insert(slot.ok_or(Error::text("ERR Invalid or out of range slot"))?) {
+        if !slots.insert(slot(word)?) {
             return Err(Error::text("ERR duplicate slot number"));
         }
     }

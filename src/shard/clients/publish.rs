@@ -13,6 +13,7 @@ use slab::Slab;
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::keyspace::EventClass;
+use crate::observe::slot_stats::Usage;
 use crate::pubsub::{Kind, Registry};
 use crate::resp::{ATTACH_MIN_BYTES, Args, Mark, Out, Proto, Span, Writer};
 use crate::runtime::SocketId;
@@ -21,6 +22,7 @@ use crate::shard::limits::{
     BATCH_BYTES, BATCH_COMMANDS, GATHER_SUBSCRIBERS, GATHER_TICKS, KEEP_BUFFER_BYTES, SPARE_BUFFERS,
 };
 use crate::shard::{Message, Shard, ShardIo};
+use crate::slots::slot_of;
 
 /// A message on its way.
 #[derive(Clone, Copy)]
@@ -247,6 +249,11 @@ impl Shard {
                 }
             }
         });
+        if self.metrics.slots.is_on() && kind == Kind::ShardChannel && receivers > 0 {
+            // A message has the same length in both protocols.
+            let bytes_out = encoded.iter().map(Out::len).max().unwrap_or(0) as u64 * u64::from(receivers);
+            self.metrics.slots.add(slot_of(channel), Usage { bytes_out, ..Usage::default() });
+        }
         for out in encoded {
             // A shared payload is not to be held on to, nor is much memory.
             out.clear();

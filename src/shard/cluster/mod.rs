@@ -46,9 +46,15 @@ impl Shard {
         self.lock_for_removal();
         self.release_awaiting_role();
         if !before.has_same_slots(&self.cluster.view) {
+            self.metrics.slots.reset_where(|slot| before.is_of_shard(slot) != self.cluster.view.is_of_shard(slot));
             self.redirect_blocked(io);
             self.end_lost_subscriptions(io, &before);
         }
+    }
+
+    /// Whether the slot belongs to this node or its primary. Outside of a cluster all do.
+    pub(super) fn serves_slot(&self, slot: u16) -> bool {
+        !self.config.cluster_enabled || self.cluster.view.is_of_shard(slot)
     }
 
     /// The role or the topology has changed: the commands that waited for them to agree are looked at again.

@@ -23,6 +23,7 @@ pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         return Err(NOT_ENABLED);
     }
     match command.name {
+        "slot-stats" => super::slot_stats::slot_stats(&call).await,
         "keyslot" => call.int(slots::slot_of(args.get(2)).into()),
         "countkeysinslot" => {
             let wanted = parse_slot(&args)?;

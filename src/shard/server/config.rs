@@ -38,6 +38,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
             let reset = ask_replication(&call.core, Control::ResetFigures);
             call.on_all(|shard, _| {
                 shard.metrics.stats.reset();
+                shard.metrics.slots.reset_where(|_| true);
                 shard.data.keyspace.reset_stats();
                 shard.shared.scripts.reset_stats();
             })

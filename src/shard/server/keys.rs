@@ -13,7 +13,7 @@ use crate::resp::{Args, Out, Writer};
 use crate::shard::control::Control;
 use crate::shard::fanout::{Call, written};
 use crate::shard::{Shard, ShardIo};
-use crate::slots::SLOTS;
+use crate::slots::{SLOTS, slot_of};
 use crate::transaction::locks::{Claims, Mode};
 use crate::types::glob;
 use crate::types::numbers::parse_u64;
@@ -168,32 +168,37 @@ pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 /// The options of SCAN.
-struct ScanOptions {
+pub struct ScanOptions {
     pattern: Option<Vec<u8>>,
     kind: Option<Kind>,
     count: usize,
 }
 
+impl Default for ScanOptions {
+    fn default() -> ScanOptions {
+        ScanOptions { pattern: None, kind: None, count: 10 }
+    }
+}
+
 impl ScanOptions {
-    fn parse(args: &Args<'_>) -> Result<ScanOptions, Error> {
-        let mut options = ScanOptions { pattern: None, kind: None, count: 10 };
-        let mut at = 2;
-        while at < args.len() {
-            let value = args.opt(at + 1).ok_or(Error::Syntax)?;
-            if args.is(at, "count") {
-                let count = int(value)?;
-                options.count = usize::try_from(count).ok().filter(|count| *count > 0).ok_or(Error::Syntax)?;
-            } else if args.is(at, "match") {
-                options.pattern = (value != b"*").then(|| value.to_vec());
-            } else if args.is(at, "type") {
-                let unknown = || Error::concat(&[b"ERR unknown type name '", value, b"'"]);
-                options.kind = Some(Kind::named(value).ok_or_else(unknown)?);
-            } else {
-                return Err(Error::Syntax);
-            }
-            at += 2;
+    /// Takes in the option at argument `at`, with its value.
+    pub fn take(&mut self, args: &Args<'_>, at: usize) -> Result<(), Error> {
+        let value = args.opt(at + 1).ok_or(Error::Syntax)?;
+        if args.is(at, "count") {
+            self.count = usize::try_from(int(value)?).ok().filter(|count| *count > 0).ok_or(Error::Syntax)?;
+        } else if args.is(at, "match") {
+            self.pattern = (value != b"*").then(|| value.to_vec());
+        } else if args.is(at, "type") {
+            let unknown = || Error::concat(&[b"ERR unknown type name '", value, b"'"]);
+            self.kind = Some(Kind::named(value).ok_or_else(unknown)?);
+        } else {
+            return Err(Error::Syntax);
         }
-        Ok(options)
+        Ok(())
+    }
+
+    pub fn pattern(&self) -> Option<&[u8]> {
+        self.pattern.as_deref()
     }
 
     fn wants(&self, met: &Met<'_>) -> bool {
@@ -211,45 +216,52 @@ struct Page {
 }
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+pub async fn scan(call: Rc<Call>) -> Result<Out, Error> {
+    let args = call.args();
+    let cursor = parse_u64(args.get(1)).ok_or(Error::text("ERR invalid cursor"))?;
+    let mut options = ScanOptions::default();
+    (2..args.len()).step_by(2).try_for_each(|at| options.take(&args, at))?;
+    let (next, found) = scan_range(&call, cursor, SLOTS, options).await?;
+    write_page(&call, &next.unwrap_or(0).to_string(), &found)
+}
+
+/// One page of the slots below `end`, and the position behind it; `None` behind the last slot there is.
 ///
 /// Cores have their parts of the cursors one behind the other. A core that has come to its end before COUNT is reached is followed by the next one, so
 /// that a small data set comes in one page, as clients expect who look at the first one only.
-pub async fn scan(call: Rc<Call>) -> Result<Out, Error> {
-    let args = call.args();
-    let mut cursor = parse_u64(args.get(1)).ok_or(Error::text("ERR invalid cursor"))?;
-    let options = Arc::new(ScanOptions::parse(&args)?);
-    let (slots, database) = (call.slots(), call.database);
+pub async fn scan_range(
+    call: &Call,
+    mut cursor: u64,
+    end: u16,
+    options: ScanOptions,
+) -> Result<(Option<u64>, Vec<Vec<u8>>), Error> {
+    let (slots, database, options) = (call.slots(), call.database, Arc::new(options));
     let mut left = options.count;
     let mut found = Vec::new();
-    loop {
+    while left > 0 {
         let owner = slots.core_of(slot_at(cursor));
         let options = options.clone();
         let work = move |shard: &mut Shard, _: &mut ShardIo| shard.scan(database, cursor, left, &options);
         // Not while keys of that core are on their way: those would be missed.
         let page = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
-        found.extend(page.keys);
-        left = left.saturating_sub(page.passed);
-        match page.next {
-            // Cores without slots are passed over.
-            Next::End if slots.slots_of(owner).end < SLOTS => cursor = first_position(slots.slots_of(owner).end),
-            Next::End => {
-                cursor = 0;
-                break;
-            }
-            Next::At(at) => {
-                cursor = at;
-                break;
-            }
-        }
-        if left == 0 {
-            break;
-        }
+        found.extend(page.keys.into_iter().filter(|key| end == SLOTS || slot_of(key) < end));
+        // Cores without slots are passed over.
+        let behind = slots.slots_of(owner).end;
+        (cursor, left) = match page.next {
+            Next::At(at) if slot_at(at) < end => (at, 0),
+            Next::End if behind < end => (first_position(behind), left.saturating_sub(page.passed)),
+            Next::At(_) | Next::End => return Ok(((end < SLOTS).then(|| first_position(end)), found)),
+        };
     }
+    Ok((Some(cursor), found))
+}
+
+pub fn write_page(call: &Call, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Error> {
     written(call.proto, |writer: &mut Writer<'_>| {
         writer.array(2);
-        writer.bulk(cursor.to_string().as_bytes());
-        writer.array(found.len());
-        found.iter().for_each(|key| writer.bulk(key));
+        writer.bulk_str(cursor);
+        writer.array(keys.len());
+        keys.iter().for_each(|key| writer.bulk(key));
         Ok(())
     })
 }

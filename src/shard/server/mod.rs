@@ -5,6 +5,7 @@
 mod acl;
 mod clients;
 mod cluster;
+mod cluster_scan;
 mod config;
 mod debug;
 mod hotkeys;
@@ -19,6 +20,7 @@ mod saving;
 mod sentinel;
 mod session;
 mod shutdown;
+mod slot_stats;
 mod sort;
 mod tracking;
 
@@ -134,10 +136,11 @@ impl Shard {
             Server::FlushAll => self.start_call(client, id, args, keys::flush_all),
             Server::FlushDb => self.start_call(client, id, args, keys::flush_db),
             Server::Keys => self.start_call(client, id, args, keys::keys),
-            Server::Migrate => self.start_call(client, id, args, migrate::migrate),
+            Server::Migrate => self.start_call(client, id, args, move |call| migrate::migrate(call, id)),
             Server::RandomKey => self.start_call(client, id, args, keys::random_key),
             Server::Scan => self.start_call(client, id, args, keys::scan),
             Server::Cluster => self.start_call(client, id, args, move |call| cluster::cluster(call, id)),
+            Server::ClusterScan => self.start_call(client, id, args, move |call| cluster_scan::cluster_scan(call, id)),
             Server::Config => self.start_call(client, id, args, move |call| config::config(call, id)),
             Server::Debug => self.start_call(client, id, args, debug::debug),
             Server::Info => self.start_call(client, id, args, info::info),
@@ -226,6 +229,7 @@ pub(super) async fn run_task(call: Rc<Call>, id: CommandId) -> Option<Result<Out
     }
     Some(match server {
         Server::Cluster => cluster::cluster(call, id).await,
+        Server::ClusterScan => cluster_scan::cluster_scan(call, id).await,
         Server::DbSize => keys::dbsize(call).await,
         Server::Debug => debug::debug(call).await,
         Server::FlushAll => keys::flush_all(call).await,
@@ -233,7 +237,7 @@ pub(super) async fn run_task(call: Rc<Call>, id: CommandId) -> Option<Result<Out
         Server::Info => info::info(call).await,
         Server::Keys => keys::keys(call).await,
         Server::Memory => info::memory(call, id).await,
-        Server::Migrate => migrate::migrate(call).await,
+        Server::Migrate => migrate::migrate(call, id).await,
         Server::RandomKey => keys::random_key(call).await,
         Server::Scan => keys::scan(call).await,
         Server::SlowLog => logs::slowlog(call, id).await,

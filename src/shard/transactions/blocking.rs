@@ -319,6 +319,9 @@ impl Shard {
         self.unmute(client, start);
         let result = if failed { CallResult::Failed } else { CallResult::Ok };
         self.metrics.stats.record_call(blocked.command.index(), blocked.nanoseconds, result);
+        if self.metrics.observes(blocked.nanoseconds) {
+            self.observe(client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
+        }
         self.release(client, PauseReason::BLOCKED);
         true
     }

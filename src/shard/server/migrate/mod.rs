@@ -16,6 +16,7 @@ use std::vec;
 
 use self::pool::{Endpoint, Failure, Lease, Pipeline, Replies};
 use crate::commands::generic::migrate::Options;
+use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
 use crate::keyspace::EventClass;
 use crate::rdb::{self, Compression};
@@ -30,11 +31,14 @@ const PAUSE_POLL: Duration = Duration::from_millis(1);
 
 type Key = Vec<u8>;
 
-pub async fn migrate(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     let options = Options::parse(&args)?;
     let keys = options.keys.clone().map(|at| args.get(at));
     let lock = call.lock_keys(keys.clone()).await?;
+    // The slot may have gone while the locks were waited for.
+    let check = call.slot_check(id);
+    call.here(|shard, _| check(shard)).inspect_err(|_| call.unlock(lock))?;
     call.here(|shard, _| shard.migrate_pool.transfers += 1);
     let mut transfer = Transfer { call: &call, options, lease: None, restored: Vec::new(), refusal: None };
     let sent = transfer.send_all(by_core(&call, keys)).await;

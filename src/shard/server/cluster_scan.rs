@@ -1,0 +1,137 @@
+//! CLUSTERSCAN: SCAN over all nodes, slot after slot.
+//!
+//! A cursor is `fingerprint-{tag}-position`, as in Valkey. The tag hashes to the slot at which the scan goes on, so the cursor is routed like a key. The
+//! position means something only to the process with that fingerprint; any other, of whichever kind, starts the slot anew.
+//!
+//! Guarantee: a key that exists from start to end is returned, also if its slot changes hands between two calls. As in Valkey, that excludes keys which
+//! MIGRATE has taken out of a slot that is still open when it is scanned.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::LazyLock;
+
+use super::keys::{ScanOptions, scan_range, write_page};
+use crate::commands::Error;
+use crate::commands::identity::Mode;
+use crate::commands::lookup::CommandId;
+use crate::commands::options::slot;
+use crate::keyspace::{first_position, slot_at};
+use crate::resp::{Args, Out};
+use crate::shard::Shard;
+use crate::shard::fanout::Call;
+use crate::slots::{SLOTS, slot_of, slot_of_pattern};
+use crate::types::numbers::parse_u64;
+
+/// The cursor that starts and ends a scan.
+const NO_CURSOR: &str = "0";
+
+/// For each slot, the first alphanumeric word of three letters that hashes to it.
+static TAGS: LazyLock<Vec<[u8; 3]>> = LazyLock::new(|| {
+    let letters: Vec<u8> = (0..=u8::MAX).rev().filter(u8::is_ascii_alphanumeric).collect();
+    let mut tags = vec![[0; 3]; SLOTS.into()];
+    for &a in &letters {
+        for &b in &letters {
+            letters.iter().for_each(|&c| tags[usize::from(slot_of(&[a, b, c]))] = [a, b, c]);
+        }
+    }
+    tags
+});
+
+/// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
+pub async fn cluster_scan(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+    let (mode, fingerprint) = call.here(|shard, _| (shard.mode(), shard.scan_fingerprint()));
+    if mode != Mode::Cluster {
+        return Err(super::cluster::NOT_ENABLED);
+    }
+    let args = call.args();
+    let (options, only) = parse_options(&args)?;
+    let from = parse_cursor(args.get(1), &fingerprint)?;
+    if from.zip(only).is_some_and(|(from, only)| slot_at(from) != only) {
+        return Err(Error::text("ERR Cursor slot mismatch with SLOT argument"));
+    }
+    let restrictions = only.into_iter().chain(options.pattern().and_then(slot_of_pattern));
+    let wanted = restrictions.fold(0..SLOTS, |slots, slot| slots.start.max(slot)..slots.end.min(slot + 1));
+    let (next, keys) = match from {
+        Some(from) if wanted.contains(&slot_at(from)) => {
+            let check = call.slot_check(id);
+            call.here(|shard, _| check(shard))?;
+            scan_served(&call, from, wanted.end, options).await?
+        }
+        _ => (from.max(Some(first_position(wanted.start))), Vec::new()),
+    };
+    let next = next.filter(|next| wanted.contains(&slot_at(*next)));
+    write_page(&call, &next.map_or(NO_CURSOR.to_owned(), |next| cursor(next, &fingerprint)), &keys)
+}
+
+/// One page, from slots below `end` that this node serves without a gap.
+async fn scan_served(
+    call: &Call,
+    from: u64,
+    end: u16,
+    options: ScanOptions,
+) -> Result<(Option<u64>, Vec<Vec<u8>>), Error> {
+    let first_foreign = |mut slots: Range<u16>| call.here(|shard, _| slots.find(|slot| !shard.serves_slot(*slot)));
+    let first = slot_at(from);
+    let served = first..first_foreign(first..end).unwrap_or(end);
+    // The first slot may be one that is being imported.
+    let (next, keys) = scan_range(call, from, served.end.max(first + 1), options).await?;
+    // A slot that was lost meanwhile may have been emptied: its new owner has to scan it.
+    let lost = first_foreign(served).map(first_position);
+    Ok((next.into_iter().chain(lost).min(), keys))
+}
+
+fn parse_options(args: &Args<'_>) -> Result<(ScanOptions, Option<u16>), Error> {
+    let (mut options, mut only) = (ScanOptions::default(), None);
+    for at in (2..args.len()).step_by(2) {
+        match args.opt(at + 1).filter(|_| args.is(at, "slot")) {
+            Some(_) if only.is_some() => return Err(Error::text("ERR SLOT option can only be specified once")),
+            Some(value) => only = Some(slot(value)?),
+            None => options.take(args, at)?,
+        }
+    }
+    Ok((options, only))
+}
+
+/// The position that a cursor stands for here, always in the slot that it is routed by. `None` at the start of a scan.
+fn parse_cursor(cursor: &[u8], fingerprint: &str) -> Result<Option<u64>, Error> {
+    const INVALID: Error = Error::text("ERR Invalid cursor");
+    if cursor == NO_CURSOR.as_bytes() {
+        return Ok(None);
+    }
+    let parts = str::from_utf8(cursor).ok().and_then(|text| text.split_once("-{"));
+    let (issuer, rest) = parts.ok_or(INVALID)?;
+    let position = rest.split_once("}-").and_then(|(_, digits)| parse_u64(digits.as_bytes())).ok_or(INVALID)?;
+    let slot = slot_of(cursor);
+    Ok(Some(if issuer == fingerprint && slot_at(position) == slot { position } else { first_position(slot) }))
+}
+
+fn cursor(position: u64, fingerprint: &str) -> String {
+    let slot = slot_at(position);
+    let tag = TAGS[usize::from(slot)].escape_ascii();
+    if position == first_position(slot) {
+        format!("0-{{{tag}}}-0")
+    } else {
+        format!("{fingerprint}-{{{tag}}}-{position}")
+    }
+}
+
+impl Shard {
+    /// Positions depend on the hash seed, which lasts as long as the process. Longer than Valkey's six characters, so never one of those.
+    fn scan_fingerprint(&self) -> String {
+        self.shared.run_id.chars().take(10).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_leads_to_its_slot_on_every_node() {
+        for start in (0..SLOTS).map(first_position) {
+            let text = cursor(start + 7, "here");
+            assert_eq!(parse_cursor(text.as_bytes(), "here").ok(), Some(Some(start + 7)), "{text}");
+            assert_eq!(parse_cursor(text.as_bytes(), "elsewhere").ok(), Some(Some(start)), "{text}");
+        }
+    }
+}
