@@ -1,5 +1,292 @@
 //! Redis Cluster: the node table, the bus protocol and failover, as a state machine without sockets, files and clock.
+//!
+//! Events go into [`Cluster`] with the time, actions come out, and it says when it is to be woken (`interface.rs`). `README.md` describes the protocol.
+//!
+//! Guarantees
+//! - an election has at most one winner for each epoch: a voter votes once in an epoch, and the vote is on disk before it is sent
+//! - of two claims to a slot the one with the greater configuration epoch wins, on every node
+//! - a primary stops serving when it has not heard from a majority of the voters for the node timeout
+//! - every step follows from the event that allows it, not from a periodic check
+//! - between Basalt nodes, the cost of a heartbeat that changes nothing does not depend on the number of nodes or slots
 
+mod bus;
+mod commands;
+mod election;
+mod failure;
+mod gossip;
+mod handover;
 mod interface;
+mod limits;
+mod membership;
+mod node;
+mod nodes_conf;
+mod ownership;
+mod ranges;
+mod receive;
+mod slot_commands;
+mod table;
+mod views;
+mod wire;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use tracing::info;
+
+use crate::config::{Config, PrimaryAddress};
+use crate::types::dice::Dice;
 pub use interface::*;
+use node::{Node, NodeId, OpenSlots, Profile, Role};
+use table::{Key, MYSELF, Table};
+use wire::Address;
+
+/// The period of the work that no event triggers: one heartbeat with gossip, expiry, replica migration.
+const ROUND_MS: u64 = 1000;
+/// A restarted primary serves only after this time, in which it learns whether it has been replaced.
+const START_DELAY_MS: u64 = 2000;
+
+pub struct Cluster {
+    config: Config,
+    table: Table,
+    current_epoch: u64,
+    /// This node's, or on a replica its primary's.
+    open_slots: OpenSlots,
+    /// The blacklist: nodes that gossip must not bring back, and until when.
+    forgotten: BTreeMap<NodeId, u64>,
+    bus: bus::Bus,
+    state: failure::State,
+    voter: election::Voter,
+    election: Option<election::Election>,
+    handover: handover::Handover,
+    /// The primary without replicas that this replica may migrate to, and since when it has none.
+    orphan: Option<(NodeId, u64)>,
+    replication: ReplicationState,
+    /// See [`wire::Mark`].
+    incarnation: u32,
+    revision: u32,
+    news: News,
+    clock: Clock,
+    dice: Dice,
+    is_unsaved: bool,
+    has_topology_changed: bool,
+    actions: Vec<Action>,
+}
+
+/// What peers are to be told at the end of the present event.
+#[derive(Default)]
+struct News {
+    /// This node has changed in a way that concerns all, or only its replicas.
+    for_all: bool,
+    for_replicas: bool,
+    /// Nodes that have joined through this one.
+    joined: Vec<Key>,
+    /// Nodes that this one has begun or ceased to suspect.
+    health: BTreeSet<Key>,
+}
+
+struct Clock {
+    now_ms: u64,
+    started_ms: u64,
+    round_ms: u64,
+    /// The earliest time that anything but a node's timer waits for.
+    wake_ms: u64,
+}
+
+impl Clock {
+    /// Whether that time has come; if not, the machine is woken then.
+    fn is_due(&mut self, at_ms: u64) -> bool {
+        if at_ms > self.now_ms {
+            self.wake_ms = self.wake_ms.min(at_ms);
+        }
+        at_ms <= self.now_ms
+    }
+}
+
+impl Cluster {
+    /// `saved` is the text of nodes.conf; the error says what is wrong with it. `seed` must be random: a new node's ID comes from it.
+    pub fn new(config: &Config, saved: Option<&str>, seed: u64, now_ms: u64) -> Result<Cluster, String> {
+        let mut dice = Dice::new(seed);
+        let mut myself = Node::new(NodeId::random(&mut dice), Role::Primary, Address::default(), now_ms);
+        myself.shard = NodeId::random(&mut dice);
+        let mut cluster = Cluster {
+            config: config.clone(),
+            table: Table::new(myself),
+            current_epoch: 0,
+            open_slots: OpenSlots::new(),
+            forgotten: BTreeMap::new(),
+            bus: bus::Bus::default(),
+            state: failure::State::default(),
+            voter: election::Voter::default(),
+            election: None,
+            handover: handover::Handover::default(),
+            orphan: None,
+            replication: ReplicationState::default(),
+            incarnation: dice.roll() as u32,
+            revision: 0,
+            news: News::default(),
+            clock: Clock { now_ms, started_ms: now_ms, round_ms: now_ms + ROUND_MS, wake_ms: now_ms },
+            dice,
+            is_unsaved: true,
+            has_topology_changed: true,
+            actions: Vec::new(),
+        };
+        if let Some(text) = saved.filter(|text| !text.trim().is_empty()) {
+            cluster.load(text)?;
+            info!("Node configuration loaded, I'm {}", cluster.myself().id);
+        } else {
+            info!("No cluster configuration found, I'm {}", cluster.myself().id);
+        }
+        if cluster.table.len() > 1 && cluster.myself().is_voter() {
+            cluster.state.serves_from_ms = now_ms + START_DELAY_MS;
+        }
+        cluster.configure(config, now_ms);
+        Ok(cluster)
+    }
+
+    pub fn configure(&mut self, config: &Config, now_ms: u64) {
+        self.clock.now_ms = now_ms;
+        let announced_or = |announced, port| if announced != 0 { announced } else { port };
+        let plain = announced_or(config.cluster_announce_port, config.port);
+        let tls = announced_or(config.cluster_announce_tls_port, config.tls_port);
+        let (port, second_port) = if config.tls_cluster { (tls, plain) } else { (plain, tls) };
+        let bus_port = announced_or(config.cluster_announce_bus_port, config.bus_port().unwrap_or(0));
+        let myself = &mut self.table[MYSELF];
+        let is_learned = config.cluster_announce_ip.is_empty() && self.config.cluster_announce_ip.is_empty();
+        let ip = if is_learned { &myself.address.ip } else { &config.cluster_announce_ip }.clone();
+        let address = Address { ip, port, second_port, bus_port };
+        let profile = Profile {
+            hostname: config.cluster_announce_hostname.clone(),
+            human_name: config.cluster_announce_human_nodename.clone(),
+            client_ipv4: config.cluster_announce_client_ipv4.clone(),
+            client_ipv6: config.cluster_announce_client_ipv6.clone(),
+            client_port: config.cluster_announce_client_port,
+            client_tls_port: config.cluster_announce_client_tls_port,
+            zone: config.availability_zone.clone(),
+            cores: myself.profile().cores.clone(),
+        };
+        let no_failover = config.cluster_replica_no_failover;
+        if myself.set_profile(&profile) || myself.address != address || myself.no_failover != no_failover {
+            (myself.address, myself.no_failover) = (address, no_failover);
+            self.announce();
+        }
+        self.config = config.clone();
+        self.state.is_current = false;
+        self.table.peers().into_iter().for_each(|key| self.schedule(key));
+        self.settle();
+    }
+
+    pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
+        self.clock.now_ms = now_ms;
+        match event {
+            Event::Woken => self.woken(),
+            Event::Connected { link, own_ip, peer_ip } => self.connected(link, own_ip, peer_ip),
+            Event::Received { link, bytes } => self.received(link, bytes),
+            Event::Lost { link, reason } => self.lost(link, reason),
+            Event::Saved(true) => self.send_saved_vote(),
+            Event::Saved(false) => {}
+            Event::Replication(state) => {
+                // CLUSTER SLOTS lists a replica only when it has data.
+                self.news.for_all |= self.myself().is_replica() && (state.offset == 0) != (self.myself().offset == 0);
+                self.table[MYSELF].offset = state.offset;
+                self.replication = state;
+            }
+            Event::WritesPaused { offset } => self.writes_paused(offset),
+            Event::Publish(publication) => self.publish(&publication),
+            Event::Cores(cores) => {
+                let profile = Profile { cores, ..self.myself().profile().clone() };
+                if self.table[MYSELF].set_profile(&profile) {
+                    self.news.for_all = true;
+                    self.changed_in_memory();
+                }
+            }
+            Event::Loaded(slots) => self.reconcile_with_data(slots),
+            Event::ClaimSlots(slots) => self.claim_slots(slots),
+            Event::Leave => self.leave(),
+        }
+        self.settle();
+    }
+
+    fn woken(&mut self) {
+        self.run_timers();
+        if self.clock.round_ms <= self.now() {
+            self.clock.round_ms = self.now() + ROUND_MS;
+            self.forgotten.retain(|_, until_ms| *until_ms > self.clock.now_ms);
+            self.close_silent_links();
+            self.gossip_round();
+            self.migrate_to_orphan();
+        }
+    }
+
+    /// Takes the steps that an event or a command has made possible. Each of them names again the time that it waits for.
+    fn settle(&mut self) {
+        self.clock.wake_ms = self.clock.round_ms;
+        self.advance_handover();
+        self.advance_election();
+        self.update_state();
+        self.send_news();
+        self.advance_leaving();
+    }
+
+    /// When to send [`Event::Woken`].
+    pub fn wakes_at(&self) -> u64 {
+        self.clock.wake_ms.min(self.bus.next_timer_ms())
+    }
+
+    pub fn take_actions(&mut self) -> Vec<Action> {
+        take(&mut self.actions)
+    }
+
+    /// Whether [`Cluster::nodes_conf`] is to be saved. [`Event::Saved`] answers.
+    pub fn take_unsaved(&mut self) -> bool {
+        take(&mut self.is_unsaved)
+    }
+
+    /// Whether [`Cluster::topology`] or [`Cluster::primary_address`] may have changed.
+    pub fn take_topology_changed(&mut self) -> bool {
+        take(&mut self.has_topology_changed)
+    }
+
+    /// Where this node is to replicate from.
+    pub fn primary_address(&self) -> Option<PrimaryAddress> {
+        let primary = &self.table[self.myself().primary()?];
+        Some(PrimaryAddress {
+            host: primary.address.ip.clone(),
+            port: self.reachable_port(primary, self.config.tls_replication),
+        })
+    }
+
+    pub fn reset_stats(&mut self) {
+        self.bus.stats = bus::Stats::default();
+    }
+
+    fn myself(&self) -> &Node {
+        &self.table[MYSELF]
+    }
+
+    fn now(&self) -> u64 {
+        self.clock.now_ms
+    }
+
+    fn node_timeout(&self) -> u64 {
+        self.config.cluster_node_timeout
+    }
+
+    /// Notes a change that nodes.conf does not record.
+    fn changed_in_memory(&mut self) {
+        self.revision = self.revision.wrapping_add(1);
+        self.has_topology_changed = true;
+        self.state.is_current = false;
+    }
+
+    /// Notes a change of the table.
+    fn changed(&mut self) {
+        self.is_unsaved = true;
+        self.changed_in_memory();
+    }
+
+    /// Notes a change that all peers are to hear of at once.
+    fn announce(&mut self) {
+        self.news.for_all = true;
+        self.changed();
+    }
+}

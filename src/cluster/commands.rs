@@ -1,0 +1,258 @@
+//! The CLUSTER and DEBUG subcommands that concern the node table. A command that fails changes nothing. Error texts are those of Redis and Valkey.
+
+use std::net::IpAddr;
+
+use tracing::{info, warn};
+
+use super::handover::Manual;
+use super::node::{Node, NodeId, Role};
+use super::nodes_conf::BUS_PORT_OFFSET;
+use super::table::{Key, MYSELF, Table};
+use super::wire::Address;
+use super::{Cluster, Request};
+use crate::commands::{Error, Outcome, clipped};
+use crate::config::Name;
+use crate::resp::{Args, Writer};
+use crate::types::numbers::parse_i64;
+
+impl Cluster {
+    pub fn command(&mut self, request: &Request<'_>, now_ms: u64, out: &mut Writer<'_>) -> Outcome {
+        self.clock.now_ms = now_ms;
+        let Request { args, viewer, .. } = request;
+        match (request.name, args.len()) {
+            ("info", 2) => out.verbatim(&self.info_text()),
+            ("myid", 2) => out.bulk(self.myself().id.as_bytes()),
+            ("myshardid", 2) => out.bulk(self.myself().shard.as_bytes()),
+            ("nodes", 2) => {
+                out.verbatim(&self.table.iter().map(|(key, _)| self.describe(key, viewer) + "\n").collect::<String>())
+            }
+            ("slots", 2) => self.write_slots(viewer, out),
+            ("shards", 2) => self.write_shards(viewer, out),
+            ("links", 2) => self.write_links(request.unsent_bytes, out),
+            ("replicas" | "slaves", 3) => {
+                let node = &self.table[self.named(args.get(2))?];
+                if node.is_replica() {
+                    return Err(Error::text("ERR The specified node is not a master"));
+                }
+                out.array(node.replicas.len());
+                node.replicas.iter().for_each(|key| out.bulk_str(&self.describe(*key, viewer)));
+            }
+            ("count-failure-reports", 3) => out.int(self.count_reports(self.named(args.get(2))?) as i64),
+            ("bumpepoch", 2) => {
+                let word = if self.bump_epoch() { "BUMPED" } else { "STILL" };
+                out.simple(&format!("{word} {}", self.myself().config_epoch));
+            }
+            _ => self.change(request).map(|()| out.ok())?,
+        }
+        self.settle();
+        Ok(())
+    }
+
+    /// The commands that answer OK.
+    fn change(&mut self, request: &Request<'_>) -> Outcome {
+        let args = &request.args;
+        match (request.name, args.len()) {
+            ("addslots" | "addslotsrange", 3..) => self.add_slots(request)?,
+            ("delslots" | "delslotsrange", 3..) => self.delete_slots(request)?,
+            ("flushslots", 2) => self.flush_slots(request)?,
+            ("setslot", 4..) => self.set_slot(request)?,
+            ("meet", 4 | 5) => self.meet(args)?,
+            ("forget", 3) => self.forget_named(args.get(2))?,
+            ("replicate", 3) => self.replicate(request)?,
+            ("replicate", 4) if args.is(2, "no") && args.is(3, "one") => self.leave_shard(),
+            ("failover", 2..=5) => self.failover(request)?,
+            ("set-config-epoch", 3) => self.set_config_epoch(integer(args.get(2))?)?,
+            ("reset", 2 | 3) => self.reset(request)?,
+            ("saveconfig", 2) => self.is_unsaved = true,
+            ("drop-cluster-packet-filter", 3) => {
+                self.bus.drop_filter = Some(integer(args.get(2))?);
+                // Beats rely on links that lose nothing.
+                self.changed_in_memory();
+            }
+            ("close-cluster-link-on-packet-drop", 3) => self.bus.closes_on_drop = integer(args.get(2))? != 0,
+            ("clusterlink", 5) if args.is(2, "kill") => self.kill_links(args)?,
+            _ => return Err(Error::subcommand_syntax(args)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn named(&self, word: &[u8]) -> Result<Key, Error> {
+        NodeId::parse(word).and_then(|id| self.table.find(&id)).ok_or_else(|| about("ERR Unknown node ", word))
+    }
+
+    fn meet(&mut self, args: &Args<'_>) -> Outcome {
+        let port = parse_i64(args.get(3)).ok_or_else(|| about("ERR Invalid base port specified: ", args.get(3)))?;
+        let bus_port = match args.opt(4) {
+            Some(word) => parse_i64(word).ok_or_else(|| about("ERR Invalid bus port specified: ", word))?,
+            None => port.saturating_add(BUS_PORT_OFFSET.into()),
+        };
+        let valid = |port| u16::try_from(port).ok().filter(|port| *port != 0);
+        let (Some(ip), Some(port), Some(bus_port)) = (parse_host(args.get(2)), valid(port), valid(bus_port)) else {
+            return Err(Error::concat(&[
+                b"ERR Invalid node address specified: ",
+                clipped(args.get(2)),
+                b":",
+                args.get(3),
+            ]));
+        };
+        let key = self.begin_handshake(Address { ip, port, second_port: 0, bus_port });
+        self.table[key.ok_or(Error::text("ERR Too many nodes or handshakes in progress"))?].needs_meet = true;
+        Ok(())
+    }
+
+    fn forget_named(&mut self, word: &[u8]) -> Outcome {
+        let id = NodeId::parse(word);
+        match id.and_then(|id| self.table.find_any(&id)) {
+            None if id.is_some_and(|id| self.is_forgotten(&id)) => Ok(()),
+            None => Err(about("ERR Unknown node ", word)),
+            Some(MYSELF) => Err(Error::text("ERR I tried hard but I can't forget myself...")),
+            key if key == self.myself().primary() => Err(Error::text("ERR Can't forget my master!")),
+            // Not announced, but left to the next heartbeats: tools send FORGET to each node in turn, and some versions fail it for a node that is gone.
+            Some(key) => {
+                self.forget(key, self.config.cluster_blacklist_ttl);
+                Ok(())
+            }
+        }
+    }
+
+    fn replicate(&mut self, request: &Request<'_>) -> Outcome {
+        let key = self.named(request.args.get(2))?;
+        if key == MYSELF {
+            return Err(Error::text("ERR Can't replicate myself"));
+        }
+        if self.table[key].is_replica() {
+            return Err(Error::text("ERR I can only replicate a master, not a replica."));
+        }
+        if self.myself().is_primary() && (self.myself().is_voter() || request.has_keys) {
+            return Err(Error::text("ERR To set a master the node must be empty and without assigned slots."));
+        }
+        if self.myself().primary() != Some(key) {
+            self.follow(key);
+        }
+        Ok(())
+    }
+
+    /// A replica becomes a primary without slots, in a shard of its own.
+    fn leave_shard(&mut self) {
+        if self.myself().is_replica() {
+            info!("Stopping replication and turning myself into an empty primary");
+            self.change_role(Role::Primary);
+            self.table[MYSELF].shard = NodeId::random(&mut self.dice);
+            self.open_slots.clear();
+        }
+    }
+
+    fn failover(&mut self, request: &Request<'_>) -> Outcome {
+        let args = &request.args;
+        let (is_forced, is_takeover) =
+            (args.len() > 2 && args.is(2, "force"), args.len() > 2 && args.is(2, "takeover"));
+        let next = if is_forced || is_takeover { 3 } else { 2 };
+        // A Valkey primary that shuts down names its successor in the replication stream.
+        if request.from_primary && args.len() == next + 2 && args.is(next, "replicaid") {
+            if args.get(next + 1) != self.myself().id.as_bytes() {
+                return Ok(());
+            }
+        } else if args.len() != next {
+            return Err(Error::Syntax);
+        }
+        let primary = &self.table
+            [self.myself().primary().ok_or(Error::text("ERR You should send CLUSTER FAILOVER to a replica"))?];
+        if is_takeover {
+            info!("Taking over the primary (user request).");
+            let epoch = self.next_epoch();
+            self.promote(epoch);
+        } else if is_forced {
+            info!("Forced failover user request accepted.");
+            self.begin_manual_failover(Manual::Ready);
+        } else if primary.has_failed() || self.bus.established(primary.outgoing).is_none() {
+            return Err(Error::text("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE"));
+        } else {
+            info!("Manual failover user request accepted.");
+            self.begin_manual_failover(Manual::Requested);
+        }
+        Ok(())
+    }
+
+    fn set_config_epoch(&mut self, epoch: i64) -> Outcome {
+        let epoch =
+            u64::try_from(epoch).map_err(|_| Error::with(format!("ERR Invalid config epoch specified: {epoch}")))?;
+        if self.table.len() > 1 {
+            return Err(Error::text(
+                "ERR The user can assign a config epoch only when the node does not know any other node.",
+            ));
+        }
+        if self.myself().config_epoch != 0 {
+            return Err(Error::text("ERR Node config epoch is already non-zero"));
+        }
+        info!("configEpoch set to {epoch} via CLUSTER SET-CONFIG-EPOCH");
+        self.table[MYSELF].config_epoch = epoch;
+        self.current_epoch = self.current_epoch.max(epoch);
+        self.changed();
+        Ok(())
+    }
+
+    fn reset(&mut self, request: &Request<'_>) -> Outcome {
+        let is_hard = match request.args.len() {
+            3 if request.args.is(2, "hard") => true,
+            3 if !request.args.is(2, "soft") => return Err(Error::Syntax),
+            _ => false,
+        };
+        if self.myself().is_primary() && request.has_keys {
+            return Err(Error::text("ERR CLUSTER RESET can't be called with master nodes containing keys"));
+        }
+        self.change_role(Role::Primary);
+        let others: Vec<Key> = self.table.iter().skip(1).map(|(key, _)| key).collect();
+        others.into_iter().for_each(|key| self.remove_node(key));
+        let id = if is_hard { NodeId::random(&mut self.dice) } else { self.myself().id };
+        let old = &self.table[MYSELF];
+        let mut myself = Node::new(id, Role::Primary, old.address.clone(), self.now());
+        myself.set_profile(old.profile());
+        (myself.shard, myself.offset, myself.no_failover) =
+            (NodeId::random(&mut self.dice), old.offset, old.no_failover);
+        if is_hard {
+            (self.current_epoch, self.voter) = Default::default();
+        } else {
+            myself.config_epoch = old.config_epoch;
+        }
+        self.table = Table::new(myself);
+        (self.open_slots, self.forgotten, self.state) = Default::default();
+        warn!("Node {} reset, now I'm {id}", if is_hard { "hard" } else { "soft" });
+        Ok(())
+    }
+
+    fn kill_links(&mut self, args: &Args<'_>) -> Outcome {
+        let key = self.named(args.get(4))?;
+        if key == MYSELF {
+            return Err(Error::text("ERR Cannot free cluster link(s) to myself"));
+        }
+        let Node { outgoing, incoming, .. } = self.table[key];
+        let links = match args.get(3).to_ascii_lowercase().as_slice() {
+            b"to" => [outgoing, None],
+            b"from" => [None, incoming],
+            b"all" => [outgoing, incoming],
+            _ => return Err(about("ERR Unknown direction ", args.get(3))),
+        };
+        // As in Redis, the link stays down for a moment.
+        self.table[key].dial_ms = self.now() + super::bus::REDIAL_MS;
+        links.into_iter().flatten().for_each(|link| self.close(link));
+        Ok(())
+    }
+}
+
+/// An error that ends with a word of the command.
+pub fn about(text: &str, word: &[u8]) -> Error {
+    Error::concat(&[text.as_bytes(), clipped(word)])
+}
+
+fn integer(word: &[u8]) -> Result<i64, Error> {
+    parse_i64(word).ok_or(Error::NotInteger)
+}
+
+/// An IP address in its usual spelling, or a host name. Digits and dots alone are a mistyped address.
+fn parse_host(word: &[u8]) -> Option<String> {
+    let text = str::from_utf8(word).ok()?;
+    match text.parse::<IpAddr>() {
+        Ok(ip) => Some(ip.to_canonical().to_string()),
+        Err(_) => (Name::Host.check(text).is_ok() && word.iter().any(u8::is_ascii_alphabetic)).then(|| text.to_owned()),
+    }
+}

@@ -1,0 +1,309 @@
+//! Elections: how a replica asks for the slots of its primary, and how a primary votes.
+//!
+//! Invariants
+//! - a voter votes at most once in an epoch, and only after that is on disk
+//! - a replica is promoted in an epoch only with the votes, cast in that epoch, of a majority of the voters
+//!
+//! Redis waits half a second or more before it asks, so that FAIL and the replicas' offsets get around. Here the replica fetches the offsets, and sends FAIL
+//! ahead of its request on the same link.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use tracing::{info, warn};
+
+use super::node::{Health, Node, NodeId};
+use super::table::{Key, MYSELF};
+use super::wire::{self, Body, Dialect, Header, option};
+use super::{Cluster, LinkId};
+
+/// How often a replica that suspects its primary asks the voters that do not report by themselves.
+const POLL_MS: u64 = 100;
+/// How long it waits for the offsets of the other replicas.
+const SURVEY_MS: u64 = 200;
+/// The head start of each better replica, and what is added once because Redis does not ask at once.
+const RANK_MS: u64 = 1000;
+const REDIS_DELAY_MS: u64 = 500;
+/// The head start of each other failed shard: elections in the same epoch split the votes.
+const SHARD_RANK_MS: u64 = 50;
+/// A contested attempt is repeated after one to two times this, doubled with each attempt.
+const RETRY_MS: u64 = 100;
+const MAX_DOUBLINGS: u32 = 6;
+const MIN_ATTEMPT_MS: u64 = 2000;
+
+pub enum Election {
+    /// The primary is suspected.
+    Polling {
+        next_ms: u64,
+    },
+    /// The primary has failed, but this replica may not take over by itself.
+    Barred,
+    /// Waits for the offsets of the other replicas.
+    Surveying {
+        since_ms: u64,
+    },
+    Waiting {
+        since_ms: u64,
+    },
+    Asking(Attempt),
+}
+
+pub struct Attempt {
+    epoch: u64,
+    votes: BTreeSet<NodeId>,
+    number: u32,
+    /// Another node uses this epoch or a later one, so votes may have gone elsewhere. Only then is `retry_ms` used: Redis does not vote twice in a row.
+    is_contested: bool,
+    retry_ms: u64,
+    expires_ms: u64,
+}
+
+#[derive(Default)]
+pub struct Voter {
+    pub last_epoch: u64,
+    /// Votes that wait for the disk: the epoch, by candidate.
+    unsent: BTreeMap<NodeId, u64>,
+    /// By failed primary, the replica that got the vote, and until when no other gets one.
+    commitments: BTreeMap<NodeId, (NodeId, u64)>,
+}
+
+impl Cluster {
+    pub(super) fn advance_election(&mut self) {
+        let election = self.election.take();
+        let Some(primary) = self.myself().primary() else { return };
+        let node = &self.table[primary];
+        self.election = match election {
+            Some(Election::Asking(attempt)) if self.handover.is_ready() || node.has_failed() => {
+                self.count_votes(attempt)
+            }
+            _ if self.handover.is_ready() => Some(self.ask_for_votes(0)),
+            _ if node.is_healthy() || (!node.is_voter() && self.open_slots.is_empty()) => None,
+            Some(Election::Polling { next_ms }) if !node.has_failed() && !self.clock.is_due(next_ms) => election,
+            _ if !node.has_failed() => Some(self.poll_voters(primary)),
+            _ => Some(self.prepare(primary, election)),
+        };
+    }
+
+    fn poll_voters(&mut self, primary: Key) -> Election {
+        let is_awaited =
+            |key: &Key| self.table[*key].dialect != Dialect::Basalt && self.table[*key].ping_sent_ms.is_none();
+        let voters: Vec<Key> = self.table.voters().filter(is_awaited).collect();
+        let next_ms = self.now() + POLL_MS + voters.len() as u64;
+        voters.into_iter().for_each(|voter| self.ping(voter, vec![primary]));
+        self.clock.is_due(next_ms);
+        Election::Polling { next_ms }
+    }
+
+    /// The steps from the failure of the primary to the request for votes.
+    fn prepare(&mut self, primary: Key, election: Option<Election>) -> Election {
+        if let Some(obstacle) = self.obstacle() {
+            if !matches!(election, Some(Election::Barred)) {
+                warn!("Currently unable to failover: {obstacle}");
+            }
+            return Election::Barred;
+        }
+        let next = match election {
+            Some(Election::Waiting { since_ms }) => {
+                let is_due = self.clock.is_due(since_ms + self.delay_ms(primary));
+                return if is_due { self.ask_for_votes(0) } else { Election::Waiting { since_ms } };
+            }
+            Some(Election::Surveying { since_ms }) => {
+                let is_complete = self.rivals(primary).all(|node| node.ping_sent_ms.is_none() || !node.is_linked());
+                if !is_complete && !self.clock.is_due(since_ms + SURVEY_MS) {
+                    return Election::Surveying { since_ms };
+                }
+                let (delay_ms, rank, offset) = (self.delay_ms(primary), self.rank(primary), self.myself().offset);
+                info!("Start of election delayed for {delay_ms} milliseconds (rank #{rank}, offset {offset}).");
+                Election::Waiting { since_ms: self.now() }
+            }
+            None | Some(Election::Polling { .. } | Election::Barred | Election::Asking(_)) => {
+                self.table[primary].replicas.clone().into_iter().for_each(|replica| self.ping(replica, Vec::new()));
+                Election::Surveying { since_ms: self.now() }
+            }
+        };
+        self.prepare(primary, Some(next))
+    }
+
+    fn obstacle(&self) -> Option<&'static str> {
+        let factor = u64::from(self.config.cluster_replica_validity_factor);
+        let max_age_ms = u64::from(self.config.repl_ping_replica_period) * 1000 + self.node_timeout() * (factor + 1);
+        let is_recent =
+            self.replication.primary_heard_ms.is_some_and(|heard_ms| self.now().saturating_sub(heard_ms) <= max_age_ms);
+        if self.config.cluster_replica_no_failover {
+            Some("cluster-replica-no-failover is set.")
+        } else if self.replication.is_loading {
+            Some("The data set is being loaded.")
+        } else if factor != 0 && !is_recent {
+            Some(
+                "Disconnected from primary for longer than allowed. Please check the 'cluster-replica-validity-factor' configuration option.",
+            )
+        } else {
+            None
+        }
+    }
+
+    /// The other replicas that may take over.
+    fn rivals(&self, primary: Key) -> impl Iterator<Item = &Node> {
+        let others = self.table[primary].replicas.iter().filter(|key| **key != MYSELF);
+        others.map(|key| &self.table[*key]).filter(|node| !node.no_failover && !node.has_failed())
+    }
+
+    /// How many replicas are better. With equal offsets Basalt goes first, as it asks sooner, and then the smaller ID.
+    fn rank(&self, primary: Key) -> u64 {
+        let mine = (self.myself().offset, true, Reverse(self.myself().id));
+        self.rivals(primary)
+            .filter(|node| (node.offset, node.dialect == Dialect::Basalt, Reverse(node.id)) > mine)
+            .count() as u64
+    }
+
+    fn delay_ms(&self, primary: Key) -> u64 {
+        let failed = self.table.failed().iter().chain(self.table.suspected()).map(|key| &self.table[*key]);
+        let ahead =
+            failed.filter(|node| node.is_voter() && !node.replicas.is_empty() && node.id < self.table[primary].id);
+        let rank = self.rank(primary);
+        // A replica without data also waits for replicas that it may not know of.
+        let margin = if rank > 0 || self.myself().offset == 0 { REDIS_DELAY_MS } else { 0 };
+        ahead.count() as u64 * SHARD_RANK_MS + rank * RANK_MS + margin
+    }
+
+    fn ask_for_votes(&mut self, number: u32) -> Election {
+        let epoch = self.next_epoch();
+        info!("Starting a failover election for epoch {epoch}.");
+        // Replicas get the request too: from it they learn that the epoch is taken.
+        self.send_vote_request(&self.table.peers());
+        let pause_ms = RETRY_MS << number.min(MAX_DOUBLINGS);
+        let jitter_ms = self.dice.below(pause_ms as usize) as u64;
+        let retry_ms = self.now() + pause_ms + jitter_ms;
+        let expires_ms = retry_ms + (2 * self.node_timeout()).max(MIN_ATTEMPT_MS);
+        self.clock.is_due(expires_ms);
+        Election::Asking(Attempt { epoch, votes: BTreeSet::new(), number, is_contested: false, retry_ms, expires_ms })
+    }
+
+    fn send_vote_request(&mut self, nodes: &[Key]) {
+        // An old verdict, or one from nodes.conf, is not passed on: the others may have seen the primary return.
+        let primary = &self.table[self.table.head(MYSELF)];
+        if let Health::Failed { since_ms } = primary.health
+            && since_ms > self.clock.started_ms
+            && self.now() <= since_ms + self.node_timeout()
+        {
+            self.send(nodes, &Body::Fail(primary.id));
+        }
+        self.send(nodes, &Body::VoteRequest);
+    }
+
+    /// A link has been made anew, so the request may not have reached the node.
+    pub(super) fn repeat_vote_request(&mut self, key: Key) {
+        if let Some(Election::Asking(attempt)) = &self.election
+            && attempt.epoch == self.current_epoch
+            && !attempt.votes.contains(&self.table[key].id)
+        {
+            self.send_vote_request(&[key]);
+        }
+    }
+
+    fn count_votes(&mut self, attempt: Attempt) -> Option<Election> {
+        if attempt.votes.len() >= self.table.quorum() {
+            info!("Failover election won: I'm the new primary, with configEpoch {}.", attempt.epoch);
+            self.promote(attempt.epoch);
+            None
+        } else if self.clock.is_due(attempt.expires_ms) {
+            warn!(
+                "Failover attempt expired. Needed quorum: {}. Votes received: {}",
+                self.table.quorum(),
+                attempt.votes.len()
+            );
+            self.clock.wake_ms = self.now();
+            None
+        } else if attempt.is_contested && attempt.number <= MAX_DOUBLINGS && self.clock.is_due(attempt.retry_ms) {
+            Some(self.ask_for_votes(attempt.number + 1))
+        } else {
+            Some(Election::Asking(attempt))
+        }
+    }
+
+    pub(super) fn watch_for_rivals(&mut self, header: &Header, body: &Body<'_>) {
+        if let Some(Election::Asking(attempt)) = &mut self.election {
+            attempt.is_contested |= header.current_epoch > attempt.epoch
+                || header.config_epoch == attempt.epoch
+                || (matches!(body, Body::VoteRequest) && header.current_epoch == attempt.epoch)
+                // This replica has asked with an outdated claim.
+                || matches!(body, Body::Update { .. });
+        }
+    }
+
+    pub(super) fn on_vote(&mut self, sender: Key, header: &Header) {
+        if let Some(Election::Asking(attempt)) = &mut self.election
+            && header.current_epoch == attempt.epoch
+            && self.table[sender].is_voter()
+        {
+            attempt.votes.insert(header.sender);
+        }
+    }
+
+    pub(super) fn on_vote_request(&mut self, link: LinkId, sender: Key, header: &Header) {
+        if !self.myself().is_voter() {
+            return;
+        }
+        match self.judge_request(link, sender, header) {
+            Ok(primary) => {
+                info!("Failover auth granted to {} for epoch {}", self.table[sender], self.current_epoch);
+                self.voter.last_epoch = self.current_epoch;
+                self.voter.commitments.insert(primary, (header.sender, self.now() + 2 * self.node_timeout()));
+                self.voter.unsent.retain(|candidate, _| self.table.find(candidate).is_some());
+                self.voter.unsent.insert(header.sender, self.current_epoch);
+                self.is_unsaved = true;
+            }
+            Err(reason) => {
+                warn!("Failover auth denied to {} for epoch {}: {reason}", self.table[sender], header.current_epoch);
+                if header.current_epoch < self.current_epoch {
+                    self.push(vec![sender], &[]);
+                }
+            }
+        }
+    }
+
+    /// The primary that the candidate may replace, or why it gets no vote. An outdated claim is answered with UPDATE.
+    fn judge_request(&mut self, link: LinkId, sender: Key, header: &Header) -> Result<NodeId, &'static str> {
+        if header.current_epoch < self.current_epoch {
+            return Err("its epoch is outdated");
+        }
+        if self.voter.last_epoch >= self.current_epoch {
+            return Err("already voted for this epoch");
+        }
+        let key = self.table[sender].primary().ok_or("it is not a replica of a known primary")?;
+        let primary = &self.table[key];
+        let id = primary.id;
+        self.voter.commitments.retain(|_, (_, until_ms)| *until_ms > self.clock.now_ms);
+        if header.primary != Some(id) {
+            return Err("it has changed its primary");
+        }
+        if header.options & option::FORCE_VOTE == 0 {
+            let is_gone = primary.has_failed() || (key == MYSELF && self.handover.is_leaving());
+            if !is_gone {
+                return Err("its primary is up");
+            }
+            if self.voter.commitments.get(&id).is_some_and(|(candidate, _)| *candidate != header.sender) {
+                return Err("recently voted for another replica of its primary");
+            }
+        }
+        if primary.is_voter() && primary.config_epoch > header.config_epoch {
+            self.send_update(link, key);
+            return Err("its primary has a greater configEpoch");
+        }
+        if self.correct_claim(link, key, header) { Err("one of its slots has a greater configEpoch") } else { Ok(id) }
+    }
+
+    pub(super) fn send_saved_vote(&mut self) {
+        if self.is_unsaved {
+            return;
+        }
+        for (candidate, epoch) in std::mem::take(&mut self.voter.unsent) {
+            let Some(node) = self.table.find(&candidate).map(|key| &self.table[key]) else { continue };
+            // The request came on the incoming link, so that one is known to work.
+            let Some((id, link)) = self.bus.established(node.incoming.or(node.outgoing)) else { continue };
+            // The header's epoch says which election the vote is for, and the current one may have moved on.
+            let header = Header { current_epoch: epoch, ..self.header(&Body::Vote) };
+            self.send_frame(id, wire::encode(&header, &Body::Vote, link.dialect));
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! What is known of one node. A simulation holds a million of these, so what most nodes lack is boxed.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::LinkId;
+use super::limits::MAX_NAME_BYTES;
+use super::ranges::Ranges;
+use super::table::Key;
+use super::wire::{Address, Dialect, Mark, flag};
+use crate::slots::CoreEndpoint;
+use crate::types::dice::Dice;
+
+/// The ID of a node or of a shard: 40 digits and lower-case letters.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct NodeId([u8; NodeId::LENGTH]);
+
+impl NodeId {
+    pub const LENGTH: usize = 40;
+
+    pub fn parse(text: &[u8]) -> Option<NodeId> {
+        let id = NodeId(text.try_into().ok()?);
+        id.0.iter().fold(true, |valid, byte| valid & (byte.is_ascii_digit() | byte.is_ascii_lowercase())).then_some(id)
+    }
+
+    pub fn random(dice: &mut Dice) -> NodeId {
+        NodeId(std::array::from_fn(|_| b"0123456789abcdef"[dice.below(16)]))
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub fn digest(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.0)
+    }
+
+    /// The ID under which clients see a core of this node; all nodes compute the same.
+    pub fn of_core(self, core: usize) -> NodeId {
+        if core == 0 { self } else { NodeId::random(&mut Dice::new(self.digest() ^ core as u64)) }
+    }
+}
+
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(str::from_utf8(&self.0).map_err(|_| fmt::Error)?)
+    }
+}
+
+impl fmt::Debug for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// A name from outside, cut to the limit, with `_` for each byte that could break a line of nodes.conf or of the log.
+pub fn clean_name(text: &[u8]) -> String {
+    let clean =
+        |&byte: &u8| if byte.is_ascii_alphanumeric() || b"-._:/".contains(&byte) { char::from(byte) } else { '_' };
+    text.iter().take(MAX_NAME_BYTES).map(clean).collect()
+}
+
+/// What a node announces besides its address. Empty or 0 means not announced.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Profile {
+    pub hostname: String,
+    pub human_name: String,
+    pub client_ipv4: String,
+    pub client_ipv6: String,
+    pub client_port: u16,
+    pub client_tls_port: u16,
+    pub zone: String,
+    pub cores: Vec<CoreEndpoint>,
+}
+
+static EMPTY_PROFILE: std::sync::LazyLock<Profile> = std::sync::LazyLock::new(Profile::default);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Migrating,
+    Importing,
+}
+
+/// The slots that move key by key, each with the node at the other end.
+pub type OpenSlots = BTreeMap<u16, (Direction, NodeId)>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The node has not answered yet, and its ID is made up.
+    Handshake,
+    Primary,
+    /// With its primary, if that is known.
+    Replica(Option<Key>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    Ok,
+    /// PFAIL: this node cannot reach it.
+    Suspected,
+    /// FAIL: a majority of the voters could not.
+    Failed {
+        since_ms: u64,
+    },
+}
+
+pub struct Node {
+    pub id: NodeId,
+    pub shard: NodeId,
+    pub config_epoch: u64,
+    /// These four are changed only through the table, which keeps its indexes in step.
+    pub role: Role,
+    pub replicas: Vec<Key>,
+    pub slots: Ranges,
+    pub health: Health,
+
+    pub address: Address,
+    /// Another node has answered at the address (`noaddr`). The address is still tried, and so are the names.
+    pub is_displaced: bool,
+    /// The host name that CLUSTER MEET was given.
+    pub met_as: Option<Box<str>>,
+    profile: Option<Box<Profile>>,
+    pub dialect: Dialect,
+    /// Of its newest heartbeat.
+    pub mark: Option<Mark>,
+    pub offset: u64,
+    pub no_failover: bool,
+    /// It is meant to have replicas, so one may migrate to it.
+    pub wants_replicas: bool,
+
+    pub outgoing: Option<LinkId>,
+    pub incoming: Option<LinkId>,
+    /// It is greeted with MEET until it shows that it knows this node, by connecting.
+    pub needs_meet: bool,
+    /// Attempts to connect since its last answer, and the earliest time for the next.
+    pub dials: u32,
+    pub dial_ms: u64,
+    /// Its last sign of life, or else when it was added.
+    pub heard_ms: u64,
+    /// The oldest PING or attempt to connect that is unanswered.
+    pub ping_sent_ms: Option<u64>,
+    /// 0 before its first answer.
+    pub pong_received_ms: u64,
+    pub refused_since_ms: Option<u64>,
+    /// The voters that cannot reach it, and when they said so.
+    pub reports: BTreeMap<Key, u64>,
+    /// The time of its valid entry in the timer heap.
+    pub timer_ms: u64,
+}
+
+impl Node {
+    pub fn new(id: NodeId, role: Role, address: Address, now_ms: u64) -> Node {
+        Node {
+            id,
+            // Redis 7.0 has no shard IDs. This way all nodes make up the same one.
+            shard: id,
+            config_epoch: 0,
+            role,
+            replicas: Vec::new(),
+            slots: Ranges::default(),
+            health: Health::Ok,
+            address,
+            is_displaced: false,
+            met_as: None,
+            profile: None,
+            dialect: Dialect::default(),
+            mark: None,
+            offset: 0,
+            no_failover: false,
+            wants_replicas: false,
+            outgoing: None,
+            incoming: None,
+            needs_meet: false,
+            dials: 0,
+            dial_ms: 0,
+            heard_ms: now_ms,
+            ping_sent_ms: None,
+            pong_received_ms: 0,
+            refused_since_ms: None,
+            reports: BTreeMap::new(),
+            timer_ms: u64::MAX,
+        }
+    }
+
+    pub fn profile(&self) -> &Profile {
+        self.profile.as_deref().unwrap_or(&EMPTY_PROFILE)
+    }
+
+    /// Whether that is a change.
+    pub fn set_profile(&mut self, profile: &Profile) -> bool {
+        let differs = self.profile() != profile;
+        if differs {
+            self.profile = Some(Box::new(profile.clone()));
+        }
+        differs
+    }
+
+    pub fn is_primary(&self) -> bool {
+        self.role == Role::Primary
+    }
+
+    pub fn is_replica(&self) -> bool {
+        matches!(self.role, Role::Replica(_))
+    }
+
+    pub fn primary(&self) -> Option<Key> {
+        match self.role {
+            Role::Replica(primary) => primary,
+            Role::Primary | Role::Handshake => None,
+        }
+    }
+
+    /// Primaries with slots decide failures and elections.
+    pub fn is_voter(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.health == Health::Ok
+    }
+
+    pub fn has_failed(&self) -> bool {
+        matches!(self.health, Health::Failed { .. })
+    }
+
+    /// Whether it has answered on the present outgoing link.
+    pub fn is_linked(&self) -> bool {
+        self.outgoing.is_some() && self.dials == 0
+    }
+
+    /// Where to look for it: its address, then its names.
+    pub fn hosts(&self) -> impl Iterator<Item = &str> + Clone {
+        [&self.address.ip, &self.profile().hostname, self.met_as.as_deref().unwrap_or_default()]
+            .into_iter()
+            .filter(|host: &&str| !host.is_empty())
+    }
+
+    pub fn flags(&self) -> u16 {
+        let role = match self.role {
+            Role::Handshake => flag::HANDSHAKE,
+            Role::Primary => flag::PRIMARY,
+            Role::Replica(_) => flag::REPLICA,
+        };
+        let health = match self.health {
+            Health::Ok => 0,
+            Health::Suspected => flag::PFAIL,
+            Health::Failed { .. } => flag::FAIL,
+        };
+        let address = if self.is_displaced { flag::NO_ADDRESS } else { 0 };
+        role | health | address | if self.no_failover { flag::NO_FAILOVER } else { 0 }
+    }
+}
+
+/// As the log names it.
+impl fmt::Display for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.profile().human_name.as_str() {
+            "" => write!(f, "{} ({}:{})", self.id, self.address.ip, self.address.port),
+            name => write!(f, "{} ({name})", self.id),
+        }
+    }
+}

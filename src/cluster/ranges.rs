@@ -1,0 +1,141 @@
+//! A set of slots as a list of ranges: a few bytes for the usual node, where a bitmap takes 2 KB.
+//!
+//! Invariant: the ranges are sorted, lie below [`SLOTS`], and neither overlap nor touch. Equal sets are therefore equal lists.
+
+use crate::slots::SLOTS;
+
+pub const BITMAP_BYTES: usize = SLOTS as usize / 8;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ranges(Vec<(u16, u16)>);
+
+impl Ranges {
+    /// `None` unless the pairs of first and last slot satisfy the invariant.
+    pub fn checked(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
+        let is_valid = pairs.iter().all(|&(first, last)| first <= last && last < SLOTS)
+            && pairs.windows(2).all(|two| two[0].1 + 1 < two[1].0);
+        is_valid.then_some(Ranges(pairs))
+    }
+
+    pub fn from_bitmap(bitmap: &[u8; BITMAP_BYTES]) -> Ranges {
+        let mut pairs = Vec::new();
+        let mut open = None;
+        for (word, base) in bitmap.as_chunks::<8>().0.iter().zip((0..SLOTS).step_by(64)) {
+            let word = u64::from_le_bytes(*word);
+            // A bit for each slot that differs from the slot before it.
+            let mut edges = word ^ (word << 1 | u64::from(open.is_some()));
+            while edges != 0 {
+                let slot = base + edges.trailing_zeros() as u16;
+                match open.take() {
+                    Some(first) => pairs.push((first, slot - 1)),
+                    None => open = Some(slot),
+                }
+                edges &= edges - 1;
+            }
+        }
+        pairs.extend(open.map(|first| (first, SLOTS - 1)));
+        Ranges(pairs)
+    }
+
+    pub fn bitmap(&self) -> [u8; BITMAP_BYTES] {
+        let mut bitmap = [0; BITMAP_BYTES];
+        for &(first, last) in &self.0 {
+            let (from, to) = (usize::from(first / 8), usize::from(last / 8));
+            let (head, tail) = (0xff << (first % 8), 0xff >> (7 - last % 8));
+            if from == to {
+                bitmap[from] |= head & tail;
+            } else {
+                bitmap[from] |= head;
+                bitmap[from + 1..to].fill(0xff);
+                bitmap[to] |= tail;
+            }
+        }
+        bitmap
+    }
+
+    /// The first and the last slot of each range.
+    pub fn pairs(&self) -> &[(u16, u16)] {
+        &self.0
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
+        self.0.iter().flat_map(|&(first, last)| first..last + 1)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|(first, last)| usize::from(last - first) + 1).sum()
+    }
+
+    /// The position of the range with that slot, or else of the first range after it.
+    fn search(&self, slot: u16) -> Result<usize, usize> {
+        let at = self.0.partition_point(|range| range.1 < slot);
+        if self.0.get(at).is_some_and(|range| range.0 <= slot) { Ok(at) } else { Err(at) }
+    }
+
+    pub fn contains(&self, slot: u16) -> bool {
+        self.search(slot).is_ok()
+    }
+
+    pub fn insert(&mut self, slot: u16) {
+        debug_assert!(slot < SLOTS);
+        let Err(at) = self.search(slot) else { return };
+        let joins_previous = at > 0 && self.0[at - 1].1 + 1 == slot;
+        let joins_next = self.0.get(at).is_some_and(|next| next.0 == slot + 1);
+        match (joins_previous, joins_next) {
+            (true, true) => self.0[at - 1].1 = self.0.remove(at).1,
+            (true, false) => self.0[at - 1].1 = slot,
+            (false, true) => self.0[at].0 = slot,
+            (false, false) => self.0.insert(at, (slot, slot)),
+        }
+    }
+
+    pub fn remove(&mut self, slot: u16) {
+        let Ok(at) = self.search(slot) else { return };
+        let (first, last) = self.0[at];
+        match (first == slot, last == slot) {
+            (true, true) => drop(self.0.remove(at)),
+            (true, false) => self.0[at].0 += 1,
+            (false, true) => self.0[at].1 -= 1,
+            (false, false) => {
+                self.0[at].1 = slot - 1;
+                self.0.insert(at + 1, (slot + 1, last));
+            }
+        }
+    }
+
+    pub fn within(&self, bounds: &std::ops::Range<u16>) -> Ranges {
+        let cut = self.0.iter().map(|&(first, last)| first.max(bounds.start)..(last + 1).min(bounds.end));
+        Ranges(cut.filter(|range| !range.is_empty()).map(|range| (range.start, range.end - 1)).collect())
+    }
+
+    /// The slots that are not in `other`. The cost depends on the number of ranges, not of slots.
+    pub fn without(&self, other: &Ranges) -> Ranges {
+        let mut rest = Vec::new();
+        for &(mut first, last) in &self.0 {
+            let (Ok(at) | Err(at)) = other.search(first);
+            for hole in other.0[at..].iter().take_while(|hole| hole.0 <= last) {
+                if first < hole.0 {
+                    rest.push((first, hole.0 - 1));
+                }
+                first = hole.1 + 1;
+            }
+            if first <= last {
+                rest.push((first, last));
+            }
+        }
+        Ranges(rest)
+    }
+}
+
+/// As at the end of a line of CLUSTER NODES: each range after a space.
+impl std::fmt::Display for Ranges {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.iter().try_for_each(
+            |(first, last)| if first == last { write!(f, " {first}") } else { write!(f, " {first}-{last}") },
+        )
+    }
+}

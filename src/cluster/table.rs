@@ -1,0 +1,242 @@
+//! The node table: the known nodes, their roles, and the owner of each slot.
+//!
+//! Invariants
+//! - [`MYSELF`] is always present, and every key that the table holds names a node in it
+//! - a slot is in the `slots` of its owner and of no other node; only primaries own slots
+//! - a node is in the `replicas` of its primary and of no other node
+//!
+//! Knows nothing of links and messages.
+
+use std::collections::BTreeSet;
+use std::ops::{Index, IndexMut};
+
+use hashbrown::HashMap;
+use slab::Slab;
+
+use super::limits::MAX_NODES;
+use super::node::{Health, Node, NodeId, Role};
+use super::ranges::Ranges;
+use crate::slots::SLOTS;
+use crate::types::dice::Dice;
+
+/// Names a node until it is removed; then it may be used again.
+pub type Key = u16;
+pub const MYSELF: Key = 0;
+const NOBODY: Key = Key::MAX;
+
+pub struct Table {
+    nodes: Slab<Node>,
+    keys: HashMap<NodeId, Key>,
+    owners: Vec<Key>,
+    /// Slots that their owners no longer claim. Clients are still sent there, but any other claim wins.
+    pub unclaimed: Ranges,
+    suspected: BTreeSet<Key>,
+    failed: BTreeSet<Key>,
+    /// In the order of their IDs, which is the same on all nodes.
+    voters: BTreeSet<(NodeId, Key)>,
+    assigned_slots: usize,
+    members: u32,
+}
+
+impl Table {
+    pub fn new(myself: Node) -> Table {
+        let mut table = Table {
+            nodes: Slab::new(),
+            keys: HashMap::new(),
+            owners: vec![NOBODY; SLOTS.into()],
+            unclaimed: Ranges::default(),
+            suspected: BTreeSet::new(),
+            failed: BTreeSet::new(),
+            voters: BTreeSet::new(),
+            assigned_slots: 0,
+            members: 0,
+        };
+        table.add(myself);
+        table
+    }
+
+    /// Adds a healthy node without slots and primary. `None` if the table is full or has the ID.
+    pub fn add(&mut self, node: Node) -> Option<Key> {
+        if self.nodes.len() >= MAX_NODES || self.keys.contains_key(&node.id) {
+            return None;
+        }
+        let key = self.nodes.insert(node) as Key;
+        self.keys.insert(self[key].id, key);
+        self.toggle_member(key);
+        Some(key)
+    }
+
+    pub fn remove(&mut self, key: Key) {
+        debug_assert_ne!(key, MYSELF);
+        self.toggle_member(key);
+        self.set_role(key, Role::Replica(None));
+        self.set_health(key, Health::Ok);
+        let node = self.nodes.remove(key.into());
+        self.keys.remove(&node.id);
+        for replica in node.replicas {
+            self[replica].role = Role::Replica(None);
+        }
+        for (_, other) in &mut self.nodes {
+            other.reports.remove(&key);
+        }
+    }
+
+    /// Ends a handshake: the node gets its real ID, which the table does not have yet.
+    pub fn identify(&mut self, key: Key, id: NodeId) {
+        let node = &mut self.nodes[key.into()];
+        self.keys.remove(&node.id);
+        (node.id, node.shard, node.role) = (id, id, Role::Primary);
+        self.keys.insert(id, key);
+        self.toggle_member(key);
+    }
+
+    fn toggle_member(&mut self, key: Key) {
+        if self[key].role != Role::Handshake {
+            self.members ^= self[key].id.digest() as u32;
+        }
+    }
+
+    /// A node that is no longer a primary loses its slots.
+    pub fn set_role(&mut self, key: Key, role: Role) {
+        if let Some(old) = self[key].primary() {
+            self[old].replicas.retain(|replica| *replica != key);
+        }
+        if role != Role::Primary {
+            self.assign(&self[key].slots.clone(), None);
+        }
+        self[key].wants_replicas = role == Role::Primary && self[key].primary().is_some();
+        self[key].role = role;
+        if let Role::Replica(Some(primary)) = role {
+            self[primary].replicas.push(key);
+            self[primary].wants_replicas = true;
+            self[key].shard = self[primary].shard;
+        }
+    }
+
+    pub fn set_health(&mut self, key: Key, health: Health) {
+        self[key].health = health;
+        self.suspected.remove(&key);
+        self.failed.remove(&key);
+        match health {
+            Health::Ok => false,
+            Health::Suspected => self.suspected.insert(key),
+            Health::Failed { .. } => self.failed.insert(key),
+        };
+    }
+
+    pub fn assign(&mut self, slots: &Ranges, owner: Option<Key>) {
+        slots.iter().for_each(|slot| self.set_owner(slot, owner));
+    }
+
+    pub fn set_owner(&mut self, slot: u16, owner: Option<Key>) {
+        if let Some(old) = self.owner(slot) {
+            self.unclaimed.remove(slot);
+            self[old].slots.remove(slot);
+            self.assigned_slots -= 1;
+            if !self[old].is_voter() {
+                self.voters.remove(&(self[old].id, old));
+            }
+        }
+        self.owners[usize::from(slot)] = owner.unwrap_or(NOBODY);
+        if let Some(new) = owner {
+            debug_assert!(self[new].is_primary());
+            if !self[new].is_voter() {
+                self.voters.insert((self[new].id, new));
+            }
+            self[new].slots.insert(slot);
+            self.assigned_slots += 1;
+        }
+    }
+
+    pub fn owner(&self, slot: u16) -> Option<Key> {
+        Some(self.owners[usize::from(slot)]).filter(|owner| *owner != NOBODY)
+    }
+
+    /// The owner, unless it has given the slot up.
+    pub fn claimant(&self, slot: u16) -> Option<Key> {
+        self.owner(slot).filter(|_| !self.unclaimed.contains(slot))
+    }
+
+    /// Also finds the made-up ID of a handshake.
+    pub fn find_any(&self, id: &NodeId) -> Option<Key> {
+        self.keys.get(id).copied()
+    }
+
+    pub fn find(&self, id: &NodeId) -> Option<Key> {
+        self.find_any(id).filter(|key| self[*key].role != Role::Handshake)
+    }
+
+    pub fn get(&self, key: Key) -> Option<&Node> {
+        self.nodes.get(key.into())
+    }
+
+    /// This node first.
+    pub fn iter(&self) -> impl Iterator<Item = (Key, &Node)> {
+        self.nodes.iter().map(|(key, node)| (key as Key, node))
+    }
+
+    /// All nodes but those in a handshake.
+    pub fn members(&self) -> impl Iterator<Item = (Key, &Node)> {
+        self.iter().filter(|(_, node)| node.role != Role::Handshake)
+    }
+
+    /// The other members.
+    pub fn peers(&self) -> Vec<Key> {
+        self.members().skip(1).map(|(key, _)| key).collect()
+    }
+
+    /// The other nodes, each once, from a random position on.
+    pub fn rotated(&self, dice: &mut Dice) -> impl Iterator<Item = Key> + use<'_> {
+        let end = self.nodes.iter().next_back().map_or(1, |(key, _)| key + 1);
+        let start = 1 + dice.below(end.max(2) - 1);
+        (start..end).chain(1..start).filter(|key| self.nodes.contains(*key)).map(|key| key as Key)
+    }
+
+    /// The node's primary, or the node itself if it has none.
+    pub fn head(&self, key: Key) -> Key {
+        self[key].primary().unwrap_or(key)
+    }
+
+    pub fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub fn suspected(&self) -> &BTreeSet<Key> {
+        &self.suspected
+    }
+
+    pub fn failed(&self) -> &BTreeSet<Key> {
+        &self.failed
+    }
+
+    pub fn voters(&self) -> impl ExactSizeIterator<Item = Key> {
+        self.voters.iter().map(|(_, key)| *key)
+    }
+
+    pub fn quorum(&self) -> usize {
+        self.voters.len() / 2 + 1
+    }
+
+    pub fn assigned_slots(&self) -> usize {
+        self.assigned_slots
+    }
+
+    /// Equal on nodes that know the same members.
+    pub fn members_digest(&self) -> u32 {
+        self.members
+    }
+}
+
+impl Index<Key> for Table {
+    type Output = Node;
+
+    fn index(&self, key: Key) -> &Node {
+        &self.nodes[key.into()]
+    }
+}
+
+impl IndexMut<Key> for Table {
+    fn index_mut(&mut self, key: Key) -> &mut Node {
+        &mut self.nodes[key.into()]
+    }
+}

@@ -1,0 +1,250 @@
+//! The messages of the cluster bus, and their bytes.
+//!
+//! Every frame begins with 16 bytes: `RCmb`, length, version, port, type, number of gossip entries. The top bits of the type select one of four forms.
+//!
+//! | form | understood by | after the 16 bytes |
+//! |---|---|---|
+//! | standard | all | the rest of a header of 2256 bytes, then the body |
+//! | light | Valkey, Basalt | the body of a PUBLISH or PUBLISHSHARD |
+//! | compact | Basalt | the standard message with slots as ranges and without padding |
+//! | beat | Basalt | a replication offset: a PING or PONG that says that nothing else has changed |
+//!
+//! Basalt nodes recognise each other by a [`Mark`] in reserved bytes of the standard header, which Redis and Valkey do not read.
+//!
+//! Guarantee: [`decode`] accepts a frame only if its length is exactly that of its contents, and its IDs, slots and epochs are in range. The names that it
+//! returns can be written to nodes.conf and to the log as they are.
+
+mod decode;
+mod encode;
+
+pub use decode::{decode, frame_length};
+pub use encode::{encode, encode_beat, encode_light};
+
+use super::node::{NodeId, OpenSlots, Profile};
+use super::ranges::Ranges;
+
+const SIGNATURE: &[u8; 4] = b"RCmb";
+const VERSION: u16 = 1;
+const PREFIX_BYTES: usize = 16;
+const IP_BYTES: usize = 46;
+/// The reserved bytes of the header before the mark. Redis and Valkey take new fields from this end.
+const RESERVED_BYTES: usize = 14;
+/// The last byte is the version of the compact form: nodes of different versions use the standard form with each other.
+const MARK: &[u8; 4] = b"BSL1";
+
+/// With more ranges than this the bitmap is shorter, and the compact form uses it too.
+const MAX_LISTED_RANGES: usize = 512;
+
+const LIGHT: u16 = 0x8000;
+const COMPACT: u16 = 0x4000;
+const BEAT: u16 = 0x2000;
+
+/// The flags of a node, in the header and in gossip.
+pub mod flag {
+    pub const PRIMARY: u16 = 1;
+    pub const REPLICA: u16 = 1 << 1;
+    pub const PFAIL: u16 = 1 << 2;
+    pub const FAIL: u16 = 1 << 3;
+    pub const MYSELF: u16 = 1 << 4;
+    pub const HANDSHAKE: u16 = 1 << 5;
+    pub const NO_ADDRESS: u16 = 1 << 6;
+    pub const NO_FAILOVER: u16 = 1 << 9;
+    pub const EXTENSIONS: u16 = 1 << 10;
+    /// Valkey 8.0 and later.
+    pub const LIGHT_PUBLISH: u16 = 1 << 11;
+    /// Valkey 8.1 and later: accepts repeated MEETs and light MODULE messages.
+    pub const MULTI_MEET: u16 = 1 << 12;
+}
+
+/// The flags of a message.
+pub mod option {
+    /// The sender has paused writes for a manual failover: its offset is final.
+    pub const PAUSED: u8 = 1;
+    /// Vote although the primary has not failed.
+    pub const FORCE_VOTE: u8 = 1 << 1;
+    pub const EXTENSIONS: u8 = 1 << 2;
+}
+
+mod extension {
+    pub const HOSTNAME: u16 = 0;
+    pub const HUMAN_NAME: u16 = 1;
+    pub const FORGOTTEN: u16 = 2;
+    pub const SHARD: u16 = 3;
+    /// From here on Valkey's numbers. In Redis 8, number 4 is the internal secret.
+    pub const CLIENT_IPV4: u16 = 4;
+    pub const CLIENT_IPV6: u16 = 5;
+    pub const CLIENT_PORT: u16 = 6;
+    pub const CLIENT_TLS_PORT: u16 = 7;
+    pub const ZONE: u16 = 8;
+    /// From here on in the compact form only.
+    pub const CORES: u16 = 0x100;
+    pub const OPEN_SLOTS: u16 = 0x101;
+}
+
+/// The types of messages.
+pub mod kind {
+    pub const PING: u16 = 0;
+    pub const PONG: u16 = 1;
+    pub const MEET: u16 = 2;
+    pub const FAIL: u16 = 3;
+    pub const PUBLISH: u16 = 4;
+    pub const VOTE_REQUEST: u16 = 5;
+    pub const VOTE: u16 = 6;
+    pub const UPDATE: u16 = 7;
+    pub const MANUAL_FAILOVER: u16 = 8;
+    pub const MODULE: u16 = 9;
+    pub const PUBLISH_SHARD: u16 = 10;
+    /// Their names in CLUSTER INFO.
+    pub const NAMES: [&str; 11] = [
+        "ping",
+        "pong",
+        "meet",
+        "fail",
+        "publish",
+        "auth-req",
+        "auth-ack",
+        "update",
+        "mfstart",
+        "module",
+        "publishshard",
+    ];
+}
+
+/// The type of a frame, without its form.
+pub fn kind_of(frame: &[u8]) -> Option<u16> {
+    Some(u16::from_be_bytes(*frame.get(12..)?.first_chunk()?) & !(LIGHT | COMPACT | BEAT))
+}
+
+/// What a peer understands. Each dialect includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dialect {
+    /// Knows the host name and logs a warning for any other extension. Assumed until a peer shows more.
+    #[default]
+    Redis70,
+    Redis72,
+    Valkey,
+    Basalt,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mark {
+    /// Random, and different after each start.
+    pub incarnation: u32,
+    /// Counts the changes of the sender's state. It orders messages that overtake each other on the two links of a pair.
+    pub revision: u32,
+    /// A digest of the IDs that the sender knows.
+    pub members: u32,
+}
+
+/// Where a node listens.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Address {
+    /// Empty if unknown. `cluster-announce-ip` may also be a host name.
+    pub ip: String,
+    /// For clients: the TLS port if the bus uses TLS, else the plain port.
+    pub port: u16,
+    /// The other of the two, or 0.
+    pub second_port: u16,
+    pub bus_port: u16,
+}
+
+/// What the sender says of itself. A replica gives the slots and the configuration epoch of its primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Header {
+    pub sender: NodeId,
+    pub current_epoch: u64,
+    pub config_epoch: u64,
+    pub offset: u64,
+    pub slots: Ranges,
+    pub primary: Option<NodeId>,
+    pub address: Address,
+    pub flags: u16,
+    pub is_down: bool,
+    pub options: u8,
+    pub mark: Option<Mark>,
+}
+
+/// What the sender says of another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gossip {
+    pub id: NodeId,
+    pub ping_sent_s: u32,
+    pub pong_received_s: u32,
+    pub address: Address,
+    pub flags: u16,
+}
+
+/// The body of PING, PONG and MEET.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Heartbeat {
+    pub gossip: Vec<Gossip>,
+    pub profile: Profile,
+    pub shard: Option<NodeId>,
+    /// Nodes to forget, and for how many seconds.
+    pub forgotten: Vec<(NodeId, u64)>,
+    /// From a primary to its replicas.
+    pub open_slots: Option<OpenSlots>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Payload<'a> {
+    pub channel: &'a [u8],
+    pub message: &'a [u8],
+    pub is_sharded: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Body<'a> {
+    /// PING, PONG or MEET.
+    Heartbeat(u16, Box<Heartbeat>),
+    Fail(NodeId),
+    Publish(Payload<'a>),
+    VoteRequest,
+    Vote,
+    Update {
+        node: NodeId,
+        epoch: u64,
+        slots: Ranges,
+    },
+    /// MFSTART. Between Basalt nodes it also goes from a primary to a replica, as the request to take over.
+    ManualFailover,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Packet<'a> {
+    Full {
+        header: Header,
+        body: Body<'a>,
+        is_compact: bool,
+    },
+    Light(Payload<'a>),
+    Beat {
+        kind: u16,
+        offset: u64,
+    },
+    /// MODULE, or a type or version that is not known.
+    Ignored,
+}
+
+impl Header {
+    /// The dialect of the sender of a heartbeat.
+    pub fn dialect(&self, heartbeat: &Heartbeat) -> Dialect {
+        // Redis 7.0 sets the option only together with a host name, later versions always.
+        let offers_extensions = self.options & option::EXTENSIONS != 0 && heartbeat.profile.hostname.is_empty();
+        if self.mark.is_some() {
+            Dialect::Basalt
+        } else if self.flags & flag::LIGHT_PUBLISH != 0 {
+            Dialect::Valkey
+        } else if heartbeat.shard.is_some() || offers_extensions {
+            Dialect::Redis72
+        } else {
+            Dialect::Redis70
+        }
+    }
+}
+
+impl Gossip {
+    pub fn is_unreachable(&self) -> bool {
+        self.flags & (flag::PFAIL | flag::FAIL) != 0
+    }
+}
