@@ -32,6 +32,11 @@ pub trait Service: Sized + 'static {
     /// Tasks have run, between two ticks, and what they posted is about to leave.
     fn after_tasks(&mut self, _io: &mut Io<Self::Message>) {}
 
+    /// When the service wants a tick even if nothing happens.
+    fn deadline(&self) -> Option<Instant> {
+        None
+    }
+
     /// Whether the executor is to end after this tick.
     fn stopping(&self) -> bool;
 }
@@ -93,7 +98,8 @@ fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
         return io.enter(Wait::No);
     }
     let now = Instant::now();
-    let until_deadline = core.tasks.next_deadline().map(|deadline| deadline.saturating_duration_since(now));
+    let deadline = core.tasks.next_deadline().into_iter().chain(core.service.borrow().deadline()).min();
+    let until_deadline = deadline.map(|deadline| deadline.saturating_duration_since(now));
     let until_look = io.take_look_again().then_some(LOOK_AGAIN);
     let wait = match until_deadline.into_iter().chain(until_look).min() {
         Some(limit) => Wait::EventOr(limit.max(Duration::from_micros(1))),

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ use crate::net::{Links, Resolver, Target, resolver};
 use crate::observe::daemon::{Signals, with_default_signals};
 use crate::resp::reply::{self, MAX_REPLY_BYTES};
 use crate::resp::{Out, OwnedArgs, Proto, Writer};
-use crate::runtime::{Core, Event as SocketEvent, ExecutorId, Service, SocketId, task};
+use crate::runtime::{Core, Event as SocketEvent, ExecutorId, Service, SocketId};
 use crate::shard::control::Control;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
@@ -54,9 +54,8 @@ pub struct Watcher {
     store: Store,
     config: Arc<Config>,
     started: Instant,
-    core: Weak<Core<Watcher>>,
-    tasks: Option<task::Tasks>,
-    alarm: Alarm,
+    /// When the machine is woken next.
+    alarm_ms: u64,
     links: Links,
     resolver: Option<Resolver>,
     sockets: HashMap<SocketId, (LinkId, Line)>,
@@ -64,29 +63,6 @@ pub struct Watcher {
     scripts: HashMap<u64, Child>,
     signals: Signals,
     stop: bool,
-}
-
-/// The timer that wakes the machine.
-#[derive(Default)]
-struct Alarm {
-    at_ms: Option<u64>,
-}
-
-impl Alarm {
-    /// Sees to it that it goes off at that moment, or before. For when a timer is to be started, unless one is.
-    fn set(&mut self, wakes_at: u64) -> Option<u64> {
-        // One that is due goes off right after this tick. Another in its place would put it off, and so on with every tick.
-        if self.at_ms.is_some_and(|at_ms| at_ms <= wakes_at) {
-            return None;
-        }
-        self.at_ms = Some(wakes_at);
-        self.at_ms
-    }
-
-    /// Whether the timer that was started for that moment is still the one.
-    fn goes_off(&mut self, at_ms: u64) -> bool {
-        self.at_ms.take_if(|set_ms| *set_ms == at_ms).is_some()
-    }
 }
 
 /// Makes the machine of a Sentinel from its configuration; `None`: this is a node. The error is for the operator.
@@ -115,11 +91,9 @@ pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     Ok(Some((machine, store)))
 }
 
-/// Lets it know where its tasks run, and begin.
+/// Lets it begin.
 pub fn start(core: &Rc<Core<Watcher>>) {
     core.with(|watcher, io| {
-        watcher.core = Rc::downgrade(core);
-        watcher.tasks = Some(core.tasks.clone());
         watcher.machine.start();
         for name in watcher.machine.host_names() {
             watcher.resolve(io, &name);
@@ -145,8 +119,12 @@ impl Service for Watcher {
         }
     }
 
-    fn end_tick(&mut self, _io: &mut ShardIo) {
-        self.arm();
+    fn end_tick(&mut self, io: &mut ShardIo) {
+        self.wake_if_due(io);
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.started.checked_add(Duration::from_millis(self.alarm_ms))
     }
 
     fn stopping(&self) -> bool {
@@ -162,9 +140,7 @@ impl Watcher {
             store,
             config,
             started: Instant::now(),
-            core: Weak::new(),
-            tasks: None,
-            alarm: Alarm::default(),
+            alarm_ms: 0,
             links: Links::new(LINKS),
             resolver: None,
             sockets: HashMap::new(),
@@ -181,26 +157,19 @@ impl Watcher {
 
     // Time
 
-    /// Sees to it that the machine is woken when it wants to be. A timer that was set for later does no harm.
-    fn arm(&mut self) {
+    /// Wakes the machine if its time has come, and sets the alarm anew. That is never put off, or a stream of ticks would keep it from going off.
+    fn wake_if_due(&mut self, io: &mut ShardIo) {
+        if self.alarm_ms <= self.now_ms() {
+            self.alarm_ms = u64::MAX;
+            self.look_after_scripts(io);
+            self.links.tend(io, Instant::now());
+            self.tell(io, Event::Woken);
+        }
         let now_ms = self.now_ms();
         let look_ms = if self.scripts.is_empty() { u64::MAX } else { now_ms + SCRIPT_LOOK_MS };
         // What is due at about the same time is done at once.
         let wakes_at = self.machine.wakes_at().min(look_ms).max(now_ms + 1).next_multiple_of(TOGETHER_MS);
-        let (Some(tasks), Some(core)) = (self.tasks.clone(), self.core.upgrade()) else { return };
-        let Some(at_ms) = self.alarm.set(wakes_at) else { return };
-        let sleep = tasks.sleep(Duration::from_millis(at_ms - now_ms));
-        tasks.spawn(async move {
-            sleep.await;
-            core.with(|watcher, io| {
-                if watcher.alarm.goes_off(at_ms) {
-                    watcher.look_after_scripts(io);
-                    watcher.links.tend(io, Instant::now());
-                    watcher.tell(io, Event::Woken);
-                    watcher.arm();
-                }
-            });
-        });
+        self.alarm_ms = self.alarm_ms.min(wakes_at);
     }
 
     // The machine
@@ -442,22 +411,5 @@ impl Watcher {
 
     fn end_process(&self, io: &mut ShardIo) {
         io.post(0, Message::Order(Order::ShutDown));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Alarm;
-
-    #[test]
-    fn an_alarm_that_is_due_is_not_put_off() {
-        let mut alarm = Alarm::default();
-        assert_eq!(alarm.set(100), Some(100));
-        assert_eq!(alarm.set(100), None);
-        assert_eq!(alarm.set(90), Some(90));
-        // At 90, in the tick that its timer has ended and that comes before it.
-        assert_eq!(alarm.set(95), None);
-        assert!(!alarm.goes_off(100) && alarm.goes_off(90) && !alarm.goes_off(90));
-        assert_eq!(alarm.set(95), Some(95));
     }
 }
