@@ -17,6 +17,7 @@ use crate::config::{Config, IoDriver};
 use crate::observe::daemon::{self, Launcher, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
+use crate::replication::cluster::{ClusterSide, MAX_BUS_LINKS};
 use crate::replication::files::{self as data, Found};
 use crate::replication::{self, Replication};
 use crate::runtime::{self, DriverKind, Seat, files};
@@ -104,6 +105,8 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
         .pidfile_path(in_background)
         .and_then(|path| PidFile::create(&path).inspect_err(|error| warn!("Failed to write PID file: {error}")).ok());
     let watcher = sentinel::driver::load(&config)?;
+    let cluster = ClusterSide::open(&mut config, shards)?;
+    let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
     let id = random_hex();
     let found = if watcher.is_none() { data::find(&config, &id)? } else { Found::default() };
     // A node with data to load says that it is ready when it has them.
@@ -117,7 +120,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     let commands = Arc::new(commands);
     // Handed to the executors, each of which takes its own part.
     let listeners = Arc::new(Mutex::new(listeners));
-    let beside = Arc::new(Mutex::new(Some((signals, watcher, found))));
+    let beside = Arc::new(Mutex::new(Some((signals, watcher, found, cluster))));
     let seed = random_u64();
     let serve = {
         let (shared, config) = (shared.clone(), config.clone());
@@ -125,12 +128,13 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
             let id = seat.id();
             let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
             if id == shards {
-                let (signals, watcher, found) = take(&beside, Option::take).expect("one executor beside the shards");
+                let (signals, watcher, found, cluster) =
+                    take(&beside, Option::take).expect("one executor beside the shards");
                 if let Some((machine, store)) = watcher {
                     let make = |io: &mut ShardIo| Watcher::new(io, machine, store, config, signals);
                     return seat.serve(make, sentinel::driver::start);
                 }
-                let make = |io: &mut ShardIo| Replication::new(io, signals, shared, config, commands, found);
+                let make = |io: &mut ShardIo| Replication::new(io, signals, shared, config, commands, found, cluster);
                 return seat.serve(make, replication::start);
             }
             let listeners = take(&listeners, |listeners| std::mem::take(&mut listeners[id]));
@@ -138,6 +142,9 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
                 listeners.into_iter().for_each(|(token, fd)| io.listen(token, fd));
                 let mut shard = Shard::new(id, shared, config, commands, seed);
                 shard.change_users(io, &users, None);
+                if let Some(topology) = &topology {
+                    shard.take_topology(io, topology.clone());
+                }
                 shard
             };
             seat.serve(make, shard::start)
@@ -226,7 +233,9 @@ fn placement(config: &Config, cpus: &[usize]) -> Vec<Option<usize>> {
 fn fit_file_limit(config: &mut Config, executors: usize) -> Result<(), String> {
     let reserved = files::reserved(executors);
     let wanted = u64::from(config.maxclients) + reserved;
-    let limit = files::raise_limit(wanted);
+    // Few clusters need that many, so clients are not limited for their sake.
+    let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
+    let limit = files::raise_limit(wanted + for_bus);
     if limit >= wanted {
         return Ok(());
     }

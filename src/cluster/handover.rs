@@ -143,7 +143,7 @@ impl Cluster {
             (node.offset > 0, node.dialect == Dialect::Basalt, node.offset)
         };
         let candidates = self.myself().replicas.iter().copied().filter(|key| self.can_take_over(*key));
-        let Some(key) = candidates.max_by_key(merit).filter(|_| self.config.cluster_failover_on_sigterm) else {
+        let Some(key) = candidates.max_by_key(merit) else {
             return self.may_leave();
         };
         info!("Handing my slots over to replica {} before shutting down", self.table[key]);

@@ -41,7 +41,7 @@ const LONG: Kind = Kind::Number { min: 0, max: i64::MAX };
 const THRESHOLD: Kind = Kind::Number { min: -1, max: i64::MAX };
 const PORT: Kind = Kind::Number { min: 0, max: u16::MAX as i64 };
 const SIZE: Kind = Kind::Bytes { min: 0, max: MAX_SIGNED };
-const SIGNAL: Kind = Kind::Choices(&["default", "save", "nosave", "now", "force"]);
+const SIGNAL: Kind = Kind::Choices(&["default", "save", "nosave", "now", "force", "failover"]);
 
 macro_rules! directives {
     ($(

@@ -275,6 +275,15 @@ impl Keyspace {
         });
     }
 
+    /// Whether any database has a key in a slot.
+    pub fn has_keys_in(&self, slot: u16) -> bool {
+        let mut found = false;
+        for db in (0..self.databases()).filter(|db| !self.is_empty(*db)) {
+            self.keys_in_slot(db, slot, 1, |_| found = true);
+        }
+        found
+    }
+
     /// Visits the segments that hold keys of a slot, and tells whether they hold others.
     fn walk_slot(&self, db: usize, slot: u16, mut visit: impl FnMut(&Segment, Whole) -> Walk) {
         if !self.slots.contains(&slot) {

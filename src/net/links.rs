@@ -1,4 +1,4 @@
-//! Outgoing connections of one executor: name resolution, connecting and buffered sending.
+//! Connections of one executor to other nodes: name resolution, connecting and buffered sending.
 //!
 //! A service passes every event to [`Links::on_event`] first, and handles what that returns. It receives from a link as from any socket, but sends only
 //! through [`Links::send`].
@@ -57,6 +57,8 @@ struct Link {
     ends: Ends,
     /// What waits for the connection, or for the send that is under way.
     unsent: Vec<u8>,
+    /// What is left of that send.
+    sending_bytes: usize,
 }
 
 pub struct Links {
@@ -88,7 +90,8 @@ impl Links {
             Ok(address) => Stage::Connecting(vec![address].into_iter()),
             Err(_) => Stage::Resolving(Instant::now()),
         };
-        let mut link = Link { target, stage, ends: Ends { peer: None, local: None }, unsent: Vec::new() };
+        let mut link =
+            Link { target, stage, ends: Ends { peer: None, local: None }, unsent: Vec::new(), sending_bytes: 0 };
         if let Err(error) = link.set_transport(io, id) {
             link.fail(io, id, error);
         } else if matches!(link.stage, Stage::Connecting(_)) {
@@ -98,6 +101,21 @@ impl Links {
         }
         self.links.insert(id, link);
         id
+    }
+
+    /// Takes an accepted connection as a link; `target` says how, and its address is not used. With TLS the peer must show a certificate, and
+    /// [`Event::Connected`] tells when it has; a plain link is connected at once.
+    pub fn accept<M>(&mut self, io: &mut Io<M>, fd: OwnedFd, target: Target) -> io::Result<SocketId> {
+        let transport = target.tls.as_ref().map(tls::Context::accept_node).transpose()?;
+        let stage = Stage::Connecting(Vec::new().into_iter());
+        let mut link = Link { target, stage, ends: ends(&fd), unsent: Vec::new(), sending_bytes: 0 };
+        let id = io.attach(fd.into());
+        match transport {
+            Some(transport) => io.accept_handshake(id, transport),
+            None => link.connected(io, id),
+        }
+        self.links.insert(id, link);
+        Ok(id)
     }
 
     /// Ends a link, however far it has come. What was not sent is dropped.
@@ -124,6 +142,11 @@ impl Links {
         has_room
     }
 
+    /// What the kernel has not taken yet of all that was sent on a link.
+    pub fn pending_bytes(&self, id: SocketId) -> usize {
+        self.links.get(&id).map_or(0, |link| link.unsent.len() + link.sending_bytes)
+    }
+
     /// The two ends of a link; of one that is not connected yet, the address that is being tried.
     pub fn ends(&self, id: SocketId) -> Option<&Ends> {
         self.links.get(&id).map(|link| &link.ends)
@@ -144,7 +167,11 @@ impl Links {
             Event::Ended { error: Some(error), .. } if tls::is_failure(error) => {
                 tls::log_failure(link.ends.peer, error)
             }
-            Event::Sent { .. } => link.flush(io, id),
+            Event::SentPart { bytes, .. } => link.sending_bytes = link.sending_bytes.saturating_sub(*bytes),
+            Event::Sent { .. } => {
+                link.sending_bytes = 0;
+                link.flush(io, id);
+            }
             _ => {}
         }
         Some(event)
@@ -236,6 +263,7 @@ impl Link {
     /// Sends what waits, unless a send is under way.
     fn flush<M>(&mut self, io: &mut Io<M>, id: SocketId) {
         if matches!(self.stage, Stage::Connected) && !self.unsent.is_empty() && !io.is_sending(id) {
+            self.sending_bytes = self.unsent.len();
             io.send(id, Out::from(std::mem::take(&mut self.unsent)));
         }
     }

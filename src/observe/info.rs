@@ -61,6 +61,7 @@ pub struct ServerInfo {
     pub lru_clock: u32,
     pub executable: String,
     pub config_file: String,
+    pub availability_zone: String,
     /// While a shutdown waits for replicas.
     pub shutdown_in_milliseconds: Option<u64>,
     pub listeners: Vec<Listener>,

@@ -63,6 +63,7 @@ fn server(text: &mut String, server: &ServerInfo) {
         "executable": "{}", server.executable;
         "config_file": "{}", server.config_file;
         "io_threads_active": "0";
+        "availability_zone": "{}", server.availability_zone;
     );
     if let Some(ms) = server.shutdown_in_milliseconds {
         lines!(text, "shutdown_in_milliseconds": "{}", ms;);

@@ -21,6 +21,9 @@ pub struct Status {
     pub loading: Option<LoadingStatus>,
     /// Memory of stream that replicas have not taken beyond the backlog, in bytes.
     pub replicas_bytes: usize,
+    /// Connections of the cluster bus, and the bytes that wait to be sent on them.
+    pub bus_links: usize,
+    pub bus_bytes: usize,
     /// The node's files.
     pub files: super::persistence::Figures,
     /// While a shutdown waits for replicas: how long it still may.

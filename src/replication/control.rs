@@ -14,7 +14,7 @@ pub type Then = Box<dyn FnOnce(&mut Replication, &mut ShardIo)>;
 impl Replication {
     pub(super) fn on_control(&mut self, io: &mut ShardIo, control: Control) {
         match control {
-            Control::Cluster(_) => tracing::error!("This node is in no cluster."),
+            Control::Cluster(control) => self.on_cluster_control(io, control),
             Control::Status(answer) => answer.send(io, self.status()),
             Control::ResetFigures(answer) => {
                 self.reset_figures();
@@ -66,11 +66,17 @@ impl Replication {
                 self.end_change(io);
                 answer.send(io, ());
             }
-            Control::ResumeWrites => self.end_hold(io),
+            Control::RoleChanged => match &mut self.cluster {
+                Some(cluster) => cluster.role_changed(),
+                None => self.end_hold(io),
+            },
             Control::BarrierPassed { number } => self.barrier_passed(io, number),
             Control::RestStream(answer) => answer.send(io, self.rest_stream()),
             Control::SlotsMoved { slots, answer } => {
                 self.take_slots(&slots);
+                if let Some(cluster) = &mut self.cluster {
+                    cluster.announce_cores(&self.config, &slots);
+                }
                 answer.send(io, ());
             }
             Control::ResumeStream(answer) => self.resume_stream(io, answer),

@@ -1,10 +1,11 @@
 //! The replication executor: the core beside the shards that owns what is one stream for the whole node.
 //!
-//! It merges the write logs of all cores, keeps the backlog, and has the links to replicas and to a primary. It also receives the signals that
+//! It merges the write logs of all cores, keeps the backlog, and has the links to replicas, to a primary and to the cluster. It also receives the signals that
 //! end the process, so that no shard has to look for them.
 //!
 //! Knows shards by their messages only.
 
+pub mod cluster;
 mod control;
 pub mod files;
 pub mod primary;
@@ -18,7 +19,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tracing::{error, warn};
 
@@ -33,6 +34,7 @@ use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, Shared};
 use crate::slots::SlotMap;
+use cluster::ClusterSide;
 use files::{FILES, Files, Found};
 use primary::io::{PrimarySide, SPOOLS};
 use replica::apply::Applier;
@@ -71,6 +73,7 @@ pub struct Replication {
     /// How many there were.
     endings: u64,
     pub files: Files,
+    cluster: Option<Box<ClusterSide>>,
     signals: Signals,
     /// There are signals to be read.
     signalled: bool,
@@ -110,6 +113,10 @@ impl Service for Replication {
         self.end_tick(io);
     }
 
+    fn deadline(&self) -> Option<Instant> {
+        self.cluster.as_ref()?.deadline()
+    }
+
     fn stopping(&self) -> bool {
         self.stop
     }
@@ -123,6 +130,7 @@ impl Replication {
         config: Arc<Config>,
         commands: Arc<Commands>,
         found: Found,
+        cluster: Option<Box<ClusterSide>>,
     ) -> Replication {
         io.watch(SIGNALS, signals.fd());
         let primary = PrimarySide::new(&config, shared.replication_id.clone(), shared.shards());
@@ -142,6 +150,7 @@ impl Replication {
             ending: None,
             endings: 0,
             files: Files::default(),
+            cluster,
             signals,
             signalled: false,
             stop: false,
@@ -152,12 +161,18 @@ impl Replication {
             // The shards begin in that role, too.
             replication.change_role(io, Some(target), 0);
         }
+        if !restores {
+            replication.join_cluster(io);
+        }
         replication
     }
 
     /// Takes over a changed configuration.
     pub fn set_config(&mut self, io: &mut ShardIo, config: Arc<Config>) {
         self.primary.set_config(&config, self.shared.shards());
+        if let Some(cluster) = &mut self.cluster {
+            cluster.configure(&config);
+        }
         self.config = config;
         self.configure_replica();
         self.configure_files(io);
@@ -246,11 +261,8 @@ impl Replication {
         }
     }
 
-    /// Lets cores look again at what they wait for.
-    fn wake_shards(&self, io: &mut ShardIo) {
-        for shard in 0..self.shared.shards() {
-            io.post(shard, Message::Order(Order::LookAgain));
-        }
+    fn order_all(&self, io: &mut ShardIo, order: impl Fn() -> Order) {
+        (0..self.shared.shards()).for_each(|shard| io.post(shard, Message::Order(order())));
     }
 
     /// The present moment has come ten times a second.
@@ -260,6 +272,9 @@ impl Replication {
         self.tend_primary(io);
         self.tend_replica(io);
         self.tend_files(io);
+        if let Some(cluster) = &mut self.cluster {
+            cluster.tend(io);
+        }
         self.flush_primary(io);
     }
 
@@ -269,6 +284,7 @@ impl Replication {
         if mem::take(&mut self.signalled) {
             self.obey_signals(io);
         }
+        self.end_cluster_tick(io);
         self.pump_log(io);
         self.flush_primary(io);
         self.answer_late_reads(io);
@@ -282,6 +298,7 @@ impl Replication {
         if event.socket().is_some_and(|socket| self.replica.has(socket)) {
             return self.on_primary_event(io, event);
         }
+        let Some(event) = self.on_cluster_event(io, event) else { return };
         if let Event::Readable { token: SPOOLS } = event {
             return self.on_spools(io);
         }
@@ -305,7 +322,10 @@ impl Replication {
                 Signal::Terminate => &self.config.shutdown_on_sigterm,
             };
             let saves = words.has("save").then_some(true).or(words.has("nosave").then_some(false));
-            let how = Shutdown { saves, now: words.has("now"), force: words.has("force") };
+            let now = words.has("now");
+            let by_default = signal == Signal::Terminate && self.config.cluster_failover_on_sigterm && !now;
+            let how =
+                Shutdown { saves, now, force: words.has("force"), fails_over: by_default || words.has("failover") };
             self.shut_down(io, how, None);
         }
     }

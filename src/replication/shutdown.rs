@@ -47,6 +47,7 @@ impl Replication {
                 saves: how.saves.or(before.saves),
                 now: how.now || before.now,
                 force: how.force || before.force,
+                ..before
             };
             if let Some(wait) = ending.wait
                 && how.now
@@ -54,17 +55,36 @@ impl Replication {
             {
                 self.wait_over(io, wait);
                 self.save_last(io);
+            } else if how.now {
+                self.after_hand_over(io);
             }
             return;
         }
+        let fails_over = how.fails_over && self.cluster.as_mut().is_some_and(|cluster| cluster.leave());
+        self.begin_ending(Shutdown { fails_over, ..how }, answer);
+        if !fails_over {
+            self.stop_writers(io);
+        }
+    }
+
+    /// Goes on with a shutdown that waits for the node's slots to be handed over, if there is one.
+    pub(super) fn after_hand_over(&mut self, io: &mut ShardIo) {
+        if self.ending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over)) {
+            self.stop_writers(io);
+        }
+    }
+
+    fn stop_writers(&mut self, io: &mut ShardIo) {
         let status = self.status();
         let timeout = Duration::from_secs(self.config.shutdown_timeout.into());
+        let Some(ending) = &mut self.ending else { return };
+        ending.deadline = Instant::now() + timeout;
+        let (how, ending) = (ending.how, ending.number);
         let waits = !how.now && online(&status).next().is_some() && !timeout.is_zero() && status.link.is_none();
         if !waits && !self.saves_at_end(how) {
             return self.end_process(io);
         }
         // Whether any of them lags shows only behind the cut: what clients were told is written may be on its way here, and they write on until then.
-        let ending = self.begin_ending(how, answer, timeout).number;
         let after = move |replication: &mut Replication, io: &mut ShardIo, number| {
             let is_wanted = |of: &&mut Ending| of.number == ending;
             let Some(ending) = replication.ending.as_mut().filter(is_wanted) else {
@@ -87,10 +107,10 @@ impl Replication {
         self.barrier(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: true }, Box::new(after));
     }
 
-    fn begin_ending(&mut self, how: Shutdown, answer: Option<Answer<bool>>, timeout: Duration) -> &mut Ending {
+    fn begin_ending(&mut self, how: Shutdown, answer: Option<Answer<bool>>) -> &mut Ending {
         let ending = self.ending.get_or_insert_with(|| {
             self.endings += 1;
-            let (number, deadline) = (self.endings, Instant::now() + timeout);
+            let (number, deadline) = (self.endings, Instant::now());
             Ending {
                 number,
                 how,
@@ -111,9 +131,9 @@ impl Replication {
         if !self.has_whole_log() || self.target().is_some() {
             return self.end_process(io);
         }
-        (0..self.shared.shards()).for_each(|shard| io.post(shard, Message::Order(Order::HoldWritesForShutdown)));
+        self.order_all(io, || Order::HoldWritesForShutdown);
         let written = self.shared.sequencer.next();
-        self.begin_ending(how, answer, Duration::ZERO).stopped_at = Some(written);
+        self.begin_ending(how, answer).stopped_at = Some(written);
         self.flush_at_end(io);
     }
 

@@ -48,6 +48,9 @@ impl Replication {
     /// What INFO and others tell of replication.
     pub fn status(&self) -> Status {
         let mut status = self.raw_status();
+        if let Some(cluster) = &self.cluster {
+            cluster.describe(&mut status);
+        }
         self.figures.show(&mut status.counters);
         status
     }
@@ -68,6 +71,9 @@ impl Replication {
         let counters = self.raw_status().counters;
         self.figures.reset(&counters);
         self.files.reset_figures();
+        if let Some(cluster) = &mut self.cluster {
+            cluster.machine.reset_stats();
+        }
     }
 }
 

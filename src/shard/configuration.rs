@@ -161,6 +161,8 @@ pub async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
 pub(super) fn with_users(shard: &Shard) -> Config {
     let mut config = Config::clone(&shard.config);
     config.rewritten_users = Some(acl::file::directives(&shard.access.users, &config));
+    // In a cluster, the node table says whom the node follows.
+    config.replicaof.take_if(|_| config.cluster_enabled);
     config
 }
 

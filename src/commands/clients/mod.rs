@@ -215,8 +215,8 @@ impl<'a> Hello<'a> {
 }
 
 /// The reply to HELLO; `out` writes in the protocol agreed on.
-pub fn write_hello(out: &mut Writer<'_>, client_id: u64, mode: Mode, role: &str) {
-    out.map(7);
+pub fn write_hello(out: &mut Writer<'_>, client_id: u64, mode: Mode, role: &str, zone: &str) {
+    out.map(if zone.is_empty() { 7 } else { 8 });
     out.bulk_str("server");
     out.bulk_str("redis");
     out.bulk_str("version");
@@ -231,4 +231,8 @@ pub fn write_hello(out: &mut Writer<'_>, client_id: u64, mode: Mode, role: &str)
     out.bulk_str(role);
     out.bulk_str("modules");
     out.array(0);
+    if !zone.is_empty() {
+        out.bulk_str("availability_zone");
+        out.bulk_str(zone);
+    }
 }

@@ -153,7 +153,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(SYNCS),
     command("shutdown", -1, Server::Shutdown)
         .about("1.0.0", "O(N) when saving, where N is the number of keys; otherwise O(1).", "Ends the server.")
-        .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]")
+        .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT] [FAILOVER]")
         .flags(ADMIN.or(Flags::NO_MULTI).or(Flags::ALLOW_BUSY).or(Flags::BARRIER)),
     replicaof("slaveof")
         .about("1.0.0", CONSTANT, "Makes the server a replica of another, or a primary.")

@@ -73,6 +73,8 @@ pub struct Context(Arc<Loaded>);
 
 struct Loaded {
     server: Arc<ServerConfig>,
+    /// For the cluster bus, whose only authentication is the certificate.
+    bus: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     certificates: Certificates,
     files_digest: ring::digest::Digest,
@@ -89,16 +91,20 @@ impl Context {
         let client_key = client_key.unwrap_or_else(|| server_key.clone());
         let trusted = files.authorities(settings.ca_file, settings.ca_dir)?;
         let authority = trusted.iter().filter_map(|der| Summary::of(der)).min_by_key(|summary| summary.not_after_s);
-        let verifier = Arc::new(Verifier::new(trusted, settings.client_auth, &provider)?);
+        let server_config = |client_auth, sessions| -> Result<_, String> {
+            let mut server = ServerConfig::builder_with_provider(provider.clone())
+                .with_protocol_versions(&versions)
+                .map_err(|error| error.to_string())?
+                .with_client_cert_verifier(Arc::new(Verifier::new(trusted.clone(), client_auth, &provider)?))
+                .with_cert_resolver(Arc::new(SingleCertAndKey::from(server_key.clone())));
+            server.ignore_client_order = settings.prefer_server_ciphers;
+            resumption::configure(&mut server, sessions).map_err(|error| error.to_string())?;
+            Ok(Arc::new(server))
+        };
+        let server = server_config(settings.client_auth, settings.sessions)?;
+        let bus = server_config(ClientAuth::Required, None)?;
 
-        let mut server = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&versions)
-            .map_err(|error| error.to_string())?
-            .with_client_cert_verifier(verifier.clone())
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(server_key)));
-        server.ignore_client_order = settings.prefer_server_ciphers;
-        resumption::configure(&mut server, settings.sessions).map_err(|error| error.to_string())?;
-
+        let verifier = Arc::new(Verifier::new(trusted, ClientAuth::Required, &provider)?);
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
             .map_err(|error| error.to_string())?
@@ -109,17 +115,22 @@ impl Context {
         client.resumption = Resumption::disabled();
 
         Ok(Context(Arc::new(Loaded {
-            server: Arc::new(server),
+            server,
+            bus,
             client: Arc::new(client),
             certificates: Certificates { server: server_summary, client: client_summary, authority },
             files_digest: files.digest(),
         })))
     }
 
-    /// The transport of an accepted connection.
+    /// The transport of an accepted client.
     pub fn accept(&self) -> io::Result<Box<dyn Transport>> {
-        let connection = ServerConnection::new(self.0.server.clone()).map_err(io::Error::other)?;
-        Ok(Box::new(Stream::new(connection.into())))
+        accept_with(&self.0.server)
+    }
+
+    /// The transport of an accepted node, which needs a certificate whatever `tls-auth-clients` says.
+    pub fn accept_node(&self) -> io::Result<Box<dyn Transport>> {
+        accept_with(&self.0.bus)
     }
 
     /// The transport of a link to `host`.
@@ -138,6 +149,11 @@ impl Context {
     pub fn has_same_files(&self, other: &Context) -> bool {
         self.0.files_digest.as_ref() == other.0.files_digest.as_ref()
     }
+}
+
+fn accept_with(config: &Arc<ServerConfig>) -> io::Result<Box<dyn Transport>> {
+    let connection = ServerConnection::new(config.clone()).map_err(io::Error::other)?;
+    Ok(Box::new(Stream::new(connection.into())))
 }
 
 impl PartialEq for Context {

@@ -196,7 +196,7 @@ impl Replication {
             self.files.figures.delayed_syncs += 1;
             warn!("Asynchronous AOF fsync is taking too long (disk is busy?). Clients that write wait for it.");
         } else if was_late && !is_late {
-            self.wake_shards(io);
+            self.order_all(io, || Order::LookAgain);
             self.catch_up(io);
         }
     }

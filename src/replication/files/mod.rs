@@ -409,9 +409,7 @@ impl Replication {
             0
         };
         if self.shared.disk_trouble.swap(trouble, Ordering::Relaxed) != trouble {
-            for shard in 0..self.shared.shards() {
-                io.post(shard, Message::Order(Order::DiskTroubleChanged));
-            }
+            self.order_all(io, || Order::DiskTroubleChanged);
         }
     }
 

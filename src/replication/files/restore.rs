@@ -466,6 +466,7 @@ impl Replication {
             }
             replication.configure_files(io);
             replication.end_change(io);
+            replication.join_cluster(io);
             info!("Ready to accept connections");
             if let Err(error) = Supervisor::detect(replication.config.supervised).ready("Ready to accept connections") {
                 warn!("{error}");

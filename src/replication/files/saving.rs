@@ -285,9 +285,7 @@ impl Replication {
                 "Background AOF rewrite terminated with error: {error}. The append-only file goes on as it is; see that 'dir' has room."
             ),
         }
-        for shard in 0..self.shared.shards() {
-            io.post(shard, Message::Order(Order::AbortSnapshot { id }));
-        }
+        self.order_all(io, || Order::AbortSnapshot { id });
         self.saving_over(io, Err(failure));
     }
 

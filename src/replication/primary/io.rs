@@ -128,9 +128,9 @@ fn settings(config: &Config, shards: usize) -> Settings {
     }
 }
 
-/// Lets the node change its role. `resumes_writes`: clients that a failover holds up write again then.
-fn begin_change(io: &mut ShardIo, target: Option<PrimaryAddress>, resumes_writes: bool) {
-    io.post(0, Message::Order(Order::ChangeRole { target, resumes_writes }));
+/// Lets the node change its role. `reports`: clients that a failover holds up write again then.
+fn begin_change(io: &mut ShardIo, target: Option<PrimaryAddress>, reports: bool) {
+    io.post(0, Message::Order(Order::ChangeRole { target, reports }));
 }
 
 impl Replication {
@@ -325,7 +325,7 @@ impl Replication {
             }
             Action::Merged { bytes } => {
                 if self.shared.sequencer.merged(bytes) {
-                    self.wake_shards(io);
+                    self.order_all(io, || Order::LookAgain);
                 }
             }
             Action::GoodReplicas(count) => self.shared.good_replicas.store(count, Ordering::Relaxed),
@@ -468,9 +468,7 @@ impl Replication {
 
     /// Lets the shards give a snapshot up. One that has not begun does not begin then, but its cut still comes.
     fn abort_snapshot(&mut self, io: &mut ShardIo, id: u64, error: Option<String>) {
-        for shard in 0..self.shared.shards() {
-            io.post(shard, Message::Order(Order::AbortSnapshot { id }));
-        }
+        self.order_all(io, || Order::AbortSnapshot { id });
         if self.primary.to_be_cut == Some(id) {
             self.primary.over_with_cut = Some(error);
         } else {

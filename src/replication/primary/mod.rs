@@ -100,6 +100,8 @@ pub struct Primary {
     sendable: u64,
     /// Nothing more is to be added to the stream: the node ends.
     ends: bool,
+    /// Nothing is to be added for now: a replica is to reach the end of the stream, for a failover in a cluster.
+    pub is_paused: bool,
     failover: Failover,
     successor: Option<Successor>,
     spare: Vec<Out>,
@@ -132,6 +134,7 @@ impl Primary {
             file_counts: false,
             sendable: u64::MAX,
             ends: false,
+            is_paused: false,
             failover: Failover::None,
             successor: None,
             spare: Vec::new(),
@@ -243,9 +246,7 @@ impl Primary {
 
     /// Makes the sends, after the events of a tick.
     pub fn flush(&mut self, now_ms: u64) {
-        let asks =
-            self.role == Role::Primary && self.failover == Failover::None && !self.links.is_empty() && !self.ends;
-        if asks && std::mem::take(&mut self.wants_acks) {
+        if self.may_add_to_stream() && std::mem::take(&mut self.wants_acks) {
             self.stream.append(GETACK);
         }
         let merged = self.stream.take_merged();
@@ -431,10 +432,7 @@ impl Primary {
 
     fn tick(&mut self, now_ms: u64) {
         self.close_timed_out(now_ms);
-        let is_primary = self.role == Role::Primary;
-        // A ping would move the end of the stream that a replica is to reach for a failover.
-        let pings = is_primary && self.failover == Failover::None && !self.links.is_empty() && !self.ends;
-        if pings && now_ms - self.pinged_ms >= self.settings.ping_period_s * 1000 {
+        if self.may_add_to_stream() && now_ms - self.pinged_ms >= self.settings.ping_period_s * 1000 {
             self.pinged_ms = now_ms;
             self.stream.append(PING);
         }
@@ -447,6 +445,12 @@ impl Primary {
         self.start_snapshot(now_ms);
         self.end_waits(now_ms);
         self.tell_good_replicas(now_ms);
+    }
+
+    /// Whether PING and GETACK may be sent. They would move the end of the stream that a replica is to reach for a failover.
+    fn may_add_to_stream(&self) -> bool {
+        let stands_still = self.failover != Failover::None || self.is_paused || self.ends;
+        self.role == Role::Primary && !stands_still && !self.links.is_empty()
     }
 
     /// Signs of life for those that wait. Nobody who is in the stream gets any: there every byte counts.

@@ -586,6 +586,7 @@ fn belongs_to_streams(command: &Command) -> bool {
             Traits::of(command).propagate()
         }
         Handler::Server(Server::Script) => matches!(command.name, "load" | "flush"),
+        Handler::Server(Server::Cluster) => matches!(command.name, "setslot" | "flushslot"),
         Handler::Server(server) => {
             matches!(server, Server::FlushAll | Server::FlushDb | Server::SwapDb | Server::Publish | Server::Spublish)
         }

@@ -137,6 +137,13 @@ impl ReplicaSide {
         self.sync.as_ref().and_then(Sync::status).is_some_and(|status| !status.is_async)
     }
 
+    /// What is applied of the present primary's stream, and for how many milliseconds nothing has come. `None` while the data are not that primary's.
+    pub fn progress(&self) -> Option<(u64, u64)> {
+        let link = self.link.as_ref().filter(|_| self.standing.is_known())?;
+        let heard_ms = if link.is_streaming() { link.last_io_ms() } else { link.down_since_ms? };
+        Some((self.applier.applied(), self.now_ms().saturating_sub(heard_ms)))
+    }
+
     fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
@@ -289,9 +296,7 @@ impl Replication {
         }
         let socket = self.replica.connection.as_ref().filter(|_| up).map(|connection| connection.socket);
         self.shared.upstream_fd.store(socket.and_then(|socket| io.fd(socket)).unwrap_or(-1), Ordering::Relaxed);
-        for shard in 0..self.shared.shards() {
-            io.post(shard, Message::Order(Order::LinkIsUp(up)));
-        }
+        self.order_all(io, || Order::LinkIsUp(up));
         self.tell_primary(io, PrimaryEvent::Upstream { up });
     }
 

@@ -44,6 +44,10 @@ impl Standing {
         self.is_known = false;
     }
 
+    pub fn is_known(&self) -> bool {
+        self.is_known
+    }
+
     /// The shards were told to let a snapshot of this position take the place of the data.
     pub fn begin_replacing(&mut self, position: Option<Position>, database: u16) {
         self.is_known = false;

@@ -58,6 +58,17 @@ pub fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
     Ok(listeners)
 }
 
+/// Opens a port at the addresses of `bind` for a single executor.
+pub fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, String> {
+    let nothing = [Vec::new()];
+    let mut opening = Opening::new(config, &nothing, FREE_WITHIN);
+    match opening.open_port(config, port, 0..1, token) {
+        Ok(1..) => Ok(opening.new.opened.swap_remove(0)),
+        Ok(0) => Err(format!("'bind' names no address of this host. Failed listening on port {port}, aborting.")),
+        Err(error) => Err(format!("{error}. Failed listening on port {port}, aborting.")),
+    }
+}
+
 /// Where a shard listens for TCP connections.
 pub fn held(io: &ShardIo) -> Vec<(u32, Held)> {
     let mut held = Vec::new();
@@ -101,13 +112,7 @@ pub fn listen_instead(io: &mut ShardIo, opened: Listeners, wanted: &[(u32, Socke
 
 fn open_tcp(config: &Config, held: &[Vec<(u32, Held)>], free_within: Duration) -> Result<NewListeners, String> {
     let shards = held.len();
-    let mut opening = Opening {
-        backlog: config.tcp_backlog as i32,
-        free_within,
-        held,
-        all_held: held.iter().flatten().map(|(_, own)| *own).collect(),
-        new: NewListeners { opened: (0..shards).map(|_| Vec::new()).collect(), wanted: Vec::new() },
-    };
+    let mut opening = Opening::new(config, held, free_within);
     for (port, token) in [(config.port, LISTENER_TCP), (config.tls_port, LISTENER_TLS)] {
         if port != 0 && !config.bind.is_empty() && opening.open_port(config, port, 0..shards, token)? == 0 {
             return Err("Failed listening on any address of 'bind', aborting.".into());
@@ -134,7 +139,17 @@ struct Opening<'a> {
     new: NewListeners,
 }
 
-impl Opening<'_> {
+impl<'a> Opening<'a> {
+    fn new(config: &Config, held: &'a [Vec<(u32, Held)>], free_within: Duration) -> Opening<'a> {
+        Opening {
+            backlog: config.tcp_backlog as i32,
+            free_within,
+            held,
+            all_held: held.iter().flatten().map(|(_, own)| *own).collect(),
+            new: NewListeners { opened: held.iter().map(|_| Vec::new()).collect(), wanted: Vec::new() },
+        }
+    }
+
     /// Lets some shards listen at all addresses with this port; at how many there are.
     fn open_port(&mut self, config: &Config, port: u16, owners: Range<usize>, token: u32) -> Result<usize, String> {
         let mut listening = 0;

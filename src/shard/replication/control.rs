@@ -3,6 +3,7 @@
 //! Whoever asks gets an [`Answer`] to be sent to; the replication executor may keep it until it knows.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::cluster::{Publication, Viewer};
 use crate::commands::Error;
@@ -12,7 +13,7 @@ use crate::observe::replication::Status;
 use crate::resp::{Out, OwnedArgs, Proto};
 use crate::shard::fanout::Answer;
 use crate::shard::slot_moves::Hindrance;
-use crate::slots::SlotMap;
+use crate::slots::{SlotMap, SlotSet};
 use crate::transaction::waiters::Waiter;
 
 /// From when on a WAIT counts.
@@ -62,6 +63,8 @@ pub struct Shutdown {
     pub now: bool,
     /// Also if saving fails.
     pub force: bool,
+    /// A primary in a cluster first hands its slots to a replica.
+    pub fails_over: bool,
 }
 
 /// A CLUSTER or DEBUG command on its way to the cluster's state machine; see [`crate::cluster::Request`].
@@ -82,51 +85,37 @@ pub enum ClusterControl {
     Command { command: Box<ClusterCommand>, answer: Answer<Result<Out, Error>> },
     /// The sender goes by the topology that it was sent.
     TopologyTaken,
+    /// The slots in which the sender has keys.
+    UsedSlots(SlotSet),
+    /// DEBUG SLEEP: the bus stands still like the rest of the node.
+    Sleep(Duration),
     /// What clients of the sender have published, for the other nodes.
     Publish(Vec<Publication>),
 }
 
 pub enum Control {
+    /// Only in cluster mode.
     Cluster(ClusterControl),
     /// What INFO and others tell of replication.
     Status(Answer<Status>),
     /// CONFIG RESETSTAT.
     ResetFigures(Answer<()>),
     /// The configuration has changed.
-    Configure {
-        config: Arc<Config>,
-        answer: Answer<()>,
-    },
+    Configure { config: Arc<Config>, answer: Answer<()> },
     /// Closes the links with these client IDs, and tells how many there were.
-    Kill {
-        clients: Vec<u64>,
-        answer: Answer<usize>,
-    },
+    Kill { clients: Vec<u64>, answer: Answer<usize> },
     /// SHUTDOWN. Answered only if nothing comes of it.
-    ShutDown {
-        how: Shutdown,
-        answer: Answer<bool>,
-    },
+    ShutDown { how: Shutdown, answer: Answer<bool> },
     /// SHUTDOWN ABORT: whether there was one.
     AbortShutdown(Answer<bool>),
 
     /// To a Sentinel: a command that it executes, and the reply.
-    Sentinel {
-        args: OwnedArgs,
-        proto: Proto,
-        answer: Answer<Result<Out, Error>>,
-    },
+    Sentinel { args: OwnedArgs, proto: Proto, answer: Answer<Result<Out, Error>> },
 
     /// BGSAVE and BGREWRITEAOF: what is answered when they have begun, or will.
-    Save {
-        order: SaveOrder,
-        answer: Answer<Result<&'static str, Error>>,
-    },
+    Save { order: SaveOrder, answer: Answer<Result<&'static str, Error>> },
     /// SAVE, and with `reloads` DEBUG RELOAD: answered when it is done.
-    SaveNow {
-        reloads: bool,
-        answer: Answer<Result<(), Error>>,
-    },
+    SaveNow { reloads: bool, answer: Answer<Result<(), Error>> },
 
     /// All databases were emptied: what is in the snapshot is not to come back.
     Emptied,
@@ -134,82 +123,43 @@ pub enum Control {
     MayLog(Answer<Result<(), String>>),
 
     /// WAIT and WAITAOF: a client is told when so many have what was written, or how many had it when its time was over.
-    Wait {
-        who: Waiter,
-        replicas: usize,
-        place: Durability,
-        target: WaitFor,
-        timeout_ms: u64,
-    },
+    Wait { who: Waiter, replicas: usize, place: Durability, target: WaitFor, timeout_ms: u64 },
     /// That client no longer waits.
     WaitOver(u64),
     /// How many replicas have what was written; `None` on a replica.
-    CountAcknowledged {
-        target: WaitFor,
-        answer: Answer<Option<Acknowledged>>,
-    },
+    CountAcknowledged { target: WaitFor, answer: Answer<Option<Acknowledged>> },
 
     /// FAILOVER, or FAILOVER ABORT without a request. The error reply where it cannot be.
-    FailOver {
-        request: Option<FailoverRequest>,
-        answer: Answer<Result<(), &'static str>>,
-    },
+    FailOver { request: Option<FailoverRequest>, answer: Answer<Result<(), &'static str>> },
     /// The node is to follow somebody else, or nobody. When the link before has ended and everything of it is applied, whether there is a backlog; `None` if
     /// that is no change.
-    BeginRoleChange {
-        target: Option<PrimaryAddress>,
-        answer: Answer<Option<bool>>,
-    },
+    BeginRoleChange { target: Option<PrimaryAddress>, answer: Answer<Option<bool>> },
     /// All cores have taken the new role; `number` is that of the first batch behind it.
-    TakeRole {
-        target: Option<PrimaryAddress>,
-        number: u64,
-        answer: Answer<()>,
-    },
+    TakeRole { target: Option<PrimaryAddress>, number: u64, answer: Answer<()> },
     /// Other changes may begin.
     EndRoleChange(Answer<()>),
-    /// The change of role that a failover has asked for is done, and clients that it holds up may write again.
-    ResumeWrites,
+    /// The change of role that a failover or the cluster has asked for is done.
+    RoleChanged,
     /// All cores stood still for a moment; `number` is that of the first batch behind it.
-    BarrierPassed {
-        number: u64,
-    },
+    BarrierPassed { number: u64 },
 
     /// The primary's stream is to rest, as slots are to change their core; what keeps them from it.
     RestStream(Answer<Option<Hindrance>>),
     /// All shards go by this map now.
-    SlotsMoved {
-        slots: SlotMap,
-        answer: Answer<()>,
-    },
+    SlotsMoved { slots: SlotMap, answer: Answer<()> },
     /// The stream may go on. Answered when shards have what had come of it by now.
     ResumeStream(Answer<()>),
 
     /// Clients of a shard want to read, and part of the primary's stream may be on its way.
-    LateReads {
-        shard: usize,
-    },
+    LateReads { shard: usize },
     /// The virtual client has run what it was given.
     Applied,
     /// A command of the primary's stream has failed.
-    ApplyFailed {
-        command: String,
-        error: Vec<u8>,
-    },
+    ApplyFailed { command: String, error: Vec<u8> },
     /// A core could not go on with its part of a snapshot.
-    SnapshotFailed {
-        id: u64,
-        error: String,
-    },
+    SnapshotFailed { id: u64, error: String },
     /// How many keys a shard has that a snapshot of the primary is to replace.
-    KeysCounted {
-        id: u64,
-        keys: usize,
-    },
+    KeysCounted { id: u64, keys: usize },
     /// A part of the primary's snapshot is loaded, or could not be.
-    ParcelLoaded {
-        id: u64,
-        bytes: usize,
-        result: Result<(), String>,
-    },
+    ParcelLoaded { id: u64, bytes: usize, result: Result<(), String> },
 }

@@ -36,6 +36,8 @@ pub enum Order {
     /// Of a Sentinel: tells whoever has subscribed.
     Publish { channel: &'static str, message: String },
 
+    /// In which slots does this core have keys?
+    FindUsedSlots,
     /// The cluster has changed.
     Topology(Arc<Topology>),
     /// To every shard, behind the topology without them: the keys of these slots are to be removed.
@@ -48,8 +50,8 @@ pub enum Order {
     /// It is over: who has what was written, `None` if the node has become a replica.
     WaitEnded { who: Waiter, acknowledged: Option<Acknowledged> },
 
-    /// To the first shard: changes the role, and says so if that lets clients write again.
-    ChangeRole { target: Option<PrimaryAddress>, resumes_writes: bool },
+    /// To the first shard: changes the role, and with `reports` says when that is done.
+    ChangeRole { target: Option<PrimaryAddress>, reports: bool },
     /// To the first shard: lets all cores do this at one moment.
     PassBarrier(BarrierWork),
 
@@ -107,6 +109,10 @@ impl Shard {
             Order::Publish { channel, message } => {
                 self.publish_now(io, Kind::Channel, channel.as_bytes(), message.as_bytes());
             }
+            Order::FindUsedSlots => {
+                let used = self.data.keyspace.slots().filter(|slot| self.data.keyspace.has_keys_in(*slot)).collect();
+                self.tell_replication(io, Control::Cluster(ClusterControl::UsedSlots(used)));
+            }
             Order::Topology(topology) => {
                 self.take_topology(io, topology);
                 self.tell_replication(io, Control::Cluster(ClusterControl::TopologyTaken));
@@ -115,7 +121,7 @@ impl Shard {
             Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
             Order::WaitBegun { who, number } => self.note_wait(io, who, number),
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
-            Order::ChangeRole { target, resumes_writes } => self.begin_change(target, resumes_writes),
+            Order::ChangeRole { target, reports } => self.begin_change(target, reports),
             Order::PassBarrier(work) => self.pass_barrier(work),
             Order::AbortSnapshot { id } => self.abort_snapshot(id),
             Order::GrantSnapshot { id, bytes } => self.grant_snapshot(id, bytes),

@@ -44,15 +44,15 @@ pub async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>)
 }
 
 impl Shard {
-    /// The same for the replication executor. `resumes_writes`: it hears when that is done, or was no change.
-    pub fn begin_change(&mut self, target: Option<PrimaryAddress>, resumes_writes: bool) {
+    /// The same for the replication executor. `reports`: it hears when that is done, or was no change.
+    pub fn begin_change(&mut self, target: Option<PrimaryAddress>, reports: bool) {
         let Some((core, tasks)) = self.executor() else {
             return; // the executor is ending
         };
         tasks.spawn(async move {
             change_role(&core, target).await;
-            if resumes_writes {
-                core.with(|shard, io| shard.tell_replication(io, Control::ResumeWrites));
+            if reports {
+                core.with(|shard, io| shard.tell_replication(io, Control::RoleChanged));
             }
         });
     }

@@ -1,15 +1,25 @@
-//! CLUSTER as far as `core-endpoints` needs it: each core described as a cluster node of its own.
+//! CLUSTER. What concerns keys is answered by the cores, the rest by the cluster's state machine. A single node with `core-endpoints` describes each of its
+//! cores as a node.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 
+use tracing::warn;
+
+use crate::cluster::Viewer;
 use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
+use crate::keyspace::Keyspace;
 use crate::observe::cluster_view::{ClusterView, CoreNode};
 use crate::resp::{Args, Out};
+use crate::session::Routing;
 use crate::shard::Shard;
-use crate::shard::fanout::{Call, written};
-use crate::slots;
+use crate::shard::cluster::{drop_slots, flush_slot};
+use crate::shard::control::{ClusterCommand, ClusterControl, Control};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
+use crate::shard::role::Role;
+use crate::slots::{self, SLOTS, SlotSet};
 use crate::transaction::locks::{Claims, Mode};
 
 pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
@@ -17,80 +27,153 @@ const INVALID_SLOT: Error = Error::text("ERR Invalid slot");
 const INVALID_SLOT_OR_COUNT: Error = Error::text("ERR Invalid slot or number of keys");
 
 pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
-    let args = call.args();
-    let (command, enabled) = call.here(|shard, _| (shard.commands.get(id), shard.config.core_endpoints));
-    if !enabled {
+    let (name, config) = call.here(|shard, _| (shard.commands.get(id).name, shard.config.clone()));
+    match name {
+        "setslot" if call.applied => follow_set_slot(&call).await,
+        "flushslot" if call.applied || config.cluster_enabled => flush_slot(call).await,
+        _ if !config.cluster_enabled && !config.core_endpoints => Err(NOT_ENABLED),
+        "keyslot" => call.int(slots::slot_of(call.args().get(2)).into()),
+        "countkeysinslot" => {
+            let (slot, db) = (parse_slot(&call.args())?, call.database);
+            call.int(look_at_slot(&call, slot, move |keys| keys.count_in_slot(db, slot)).await? as i64)
+        }
+        "getkeysinslot" => keys_in_slot(&call).await,
+        "slot-stats" => super::slot_stats::slot_stats(&call).await,
+        _ if !config.cluster_enabled => describe_cores(&call, name),
+        "reset" | "replicate" => change_shard(&call, name).await,
+        _ => ask_machine(&call, name).await,
+    }
+}
+
+/// Lets the cluster's state machine execute a subcommand of CLUSTER or DEBUG.
+pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, Error> {
+    if !call.here(|shard, _| shard.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
-    match command.name {
-        "slot-stats" => super::slot_stats::slot_stats(&call).await,
-        "keyslot" => call.int(slots::slot_of(args.get(2)).into()),
-        "countkeysinslot" => {
-            let wanted = parse_slot(&args)?;
-            let owner = call.slots().core_of(wanted);
-            let count = call
-                .on_locked(owner, Claims::all(Mode::Shared), move |shard, _| {
-                    shard.data.keyspace.count_in_slot(0, wanted)
-                })
-                .await;
-            call.int(count? as i64)
+    let command = Box::new(ClusterCommand {
+        name,
+        args: call.args().to_owned(),
+        proto: call.proto,
+        viewer: viewer(call),
+        has_keys: has_keys(call, name).await?,
+        from_primary: call.applied,
+        holds_locks: call.locked,
+    });
+    let reply = ask_replication(&call.core, |answer| Control::Cluster(ClusterControl::Command { command, answer }));
+    reply.await.ok_or(SHUTTING_DOWN)?
+}
+
+/// See [`crate::cluster::Request::has_keys`].
+async fn has_keys(call: &Call, name: &str) -> Result<bool, Error> {
+    let args = call.args();
+    match name {
+        "setslot" if args.is(3, "node") => match parse_slot(&args) {
+            Ok(slot) => look_at_slot(call, slot, move |keys| keys.has_keys_in(slot)).await,
+            // The machine has its own words for that.
+            Err(_) => Ok(false),
+        },
+        "flushslots" | "replicate" | "reset" => {
+            let lock = call.lock_all(Mode::Shared).await?;
+            let found = call.on_all(|shard, _| shard.key_count() > 0).await;
+            call.unlock(lock);
+            Ok(found.contains(&true))
         }
-        "getkeysinslot" => {
-            let numbers = (int(args.get(2))?, int(args.get(3))?);
-            let (Ok(wanted @ 0..slots::SLOTS), Ok(max)) = (u16::try_from(numbers.0), usize::try_from(numbers.1)) else {
-                return Err(INVALID_SLOT_OR_COUNT);
-            };
-            let owner = call.slots().core_of(wanted);
-            let found = call.on_locked(owner, Claims::all(Mode::Shared), move |shard, _| {
-                let mut found = Vec::new();
-                shard.data.keyspace.keys_in_slot(0, wanted, max, |key| found.push(key.to_vec()));
-                found
-            });
-            let found = found.await?;
-            written(call.proto, |out| {
-                out.array(found.len());
-                for key in &found {
-                    out.bulk(key);
-                }
-                Ok(())
-            })
-        }
-        name => {
-            let host = local_host(&call);
-            let view = call.here(|shard, _| shard.cluster_view(host));
-            written(call.proto, |out| {
-                match name {
-                    "slots" => view.write_slots(out),
-                    "shards" => view.write_shards(out),
-                    "nodes" => view.write_nodes(out),
-                    "info" => view.write_info(out),
-                    "myid" => view.write_my_id(out),
-                    _ => return Err(Error::Syntax),
-                }
-                Ok(())
-            })
+        _ => Ok(false),
+    }
+}
+
+/// Valkey replicates SETSLOT. It changes no data, so a failure is no reason to give up the stream.
+async fn follow_set_slot(call: &Call) -> Result<Out, Error> {
+    let follows = call.here(|shard, _| shard.config.cluster_enabled && shard.role() != Role::Restoring);
+    if follows && let Err(error) = ask_machine(call, "setslot").await {
+        warn!("A CLUSTER SETSLOT of the primary has no effect here: {}", String::from_utf8_lossy(error.message()));
+    }
+    call.ok()
+}
+
+/// RESET and REPLICATE: a replica that becomes a primary without slots keeps none of its keys.
+async fn change_shard(call: &Call, name: &'static str) -> Result<Out, Error> {
+    let is_replica = || call.here(|shard, _| shard.cluster.topology().primary.is_some());
+    let was_replica = is_replica();
+    let reply = ask_machine(call, name).await?;
+    if was_replica && !is_replica() {
+        let all: SlotSet = (0..SLOTS).collect();
+        if call.locked {
+            call.on_all(move |shard, io| shard.begin_removal(io, &all)).await;
+        } else {
+            drop_slots(&call.core, all).await;
         }
     }
+    Ok(reply)
+}
+
+async fn keys_in_slot(call: &Call) -> Result<Out, Error> {
+    let (args, db) = (call.args(), call.database);
+    let (Ok(slot @ 0..SLOTS), Ok(max)) = (u16::try_from(int(args.get(2))?), usize::try_from(int(args.get(3))?)) else {
+        return Err(INVALID_SLOT_OR_COUNT);
+    };
+    let collect = move |keys: &Keyspace| {
+        let mut found = Vec::new();
+        keys.keys_in_slot(db, slot, max, |key| found.push(key.to_vec()));
+        found
+    };
+    let found = look_at_slot(call, slot, collect).await?;
+    written(call.proto, |out| {
+        out.array(found.len());
+        found.iter().for_each(|key| out.bulk(key));
+        Ok(())
+    })
+}
+
+/// Runs `look` on the core of a slot, while none of its keys is checked out.
+async fn look_at_slot<R: Send + 'static>(
+    call: &Call,
+    slot: u16,
+    look: impl FnOnce(&Keyspace) -> R + Send + 'static,
+) -> Result<R, Error> {
+    call.on_locked(call.slots().core_of(slot), Claims::all(Mode::Shared), |shard, _| look(&shard.data.keyspace)).await
 }
 
 fn parse_slot(args: &Args<'_>) -> Result<u16, Error> {
-    let slot = int(args.get(2))?;
-    u16::try_from(slot).ok().filter(|slot| *slot < slots::SLOTS).ok_or(INVALID_SLOT)
+    u16::try_from(int(args.get(2))?).ok().filter(|slot| *slot < SLOTS).ok_or(INVALID_SLOT)
 }
 
-/// The address at which the asking client reached this node: it will reach the other ports there too.
-fn local_host(call: &Call) -> Option<String> {
+fn viewer(call: &Call) -> Viewer {
     call.here(|shard, _| {
-        let connection = shard.clients.iter().find(|connection| connection.client.id == call.client_id)?;
-        connection.client.about.ends.local.map(|local| local.ip().to_canonical().to_string())
+        let local = shard.clients.get(call.socket).and_then(|client| client.about.ends.local);
+        let core_port = shard.config.core_port(shard.id as u32).filter(|_| shard.config.core_endpoints);
+        Viewer {
+            uses_tls: call.routing.has(Routing::TLS),
+            local_ip: local.map(|local| local.ip().to_canonical()),
+            core: local.is_some_and(|local| Some(local.port()) == core_port).then_some(shard.id),
+        }
+    })
+}
+
+fn describe_cores(call: &Call, name: &str) -> Result<Out, Error> {
+    let local_ip = viewer(call).local_ip;
+    let view = call.here(|shard, _| shard.cluster_view(local_ip));
+    written(call.proto, |out| {
+        match name {
+            "slots" => view.write_slots(out),
+            "shards" => view.write_shards(out),
+            "nodes" => view.write_nodes(out),
+            "info" => view.write_info(out),
+            "myid" => view.write_my_id(out),
+            _ => return Err(NOT_ENABLED),
+        }
+        Ok(())
     })
 }
 
 impl Shard {
-    fn cluster_view(&self, local_host: Option<String>) -> ClusterView {
+    fn cluster_view(&self, local_ip: Option<IpAddr>) -> ClusterView {
         let announced = &self.config.cluster_announce_ip;
-        let host =
-            if announced.is_empty() { local_host.unwrap_or_else(|| "127.0.0.1".into()) } else { announced.clone() };
+        let host = if announced.is_empty() {
+            local_ip.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
+        } else {
+            announced.clone()
+        };
         let nodes = (0..self.shared.shards()).map(|shard| CoreNode {
             id: self.shared.node_ids[shard].clone(),
             // Start-up has refused a base that leaves no port.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::cluster::ask_machine;
 use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
@@ -14,7 +15,7 @@ use crate::keyspace::{Expiry, NewStr, Next};
 use crate::observe::digest::{self, Digest};
 use crate::resp::{Out, Proto};
 use crate::shard::Shard;
-use crate::shard::control::Control;
+use crate::shard::control::{ClusterControl, Control};
 use crate::shard::fanout::{Call, SHUTTING_DOWN, ask, ask_replication, written};
 use crate::shard::slot_moves::move_slots;
 use crate::shard::transactions::multi::NOT_IN_BLOCK;
@@ -46,6 +47,9 @@ pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
             call.ok()
         }
         (b"set-active-expire", 3) => set_active_expire(&call).await,
+        (b"drop-cluster-packet-filter", 3) => ask_machine(&call, "drop-cluster-packet-filter").await,
+        (b"close-cluster-link-on-packet-drop", 3) => ask_machine(&call, "close-cluster-link-on-packet-drop").await,
+        (b"clusterlink", 5) => ask_machine(&call, "clusterlink").await,
         (b"error", 3) => Err(Error::with(args.get(2))),
         (b"log", 3) => {
             tracing::warn!("DEBUG LOG: {}", String::from_utf8_lossy(args.get(2)));
@@ -55,14 +59,20 @@ pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
     }
 }
 
-const HELP: [&str; 29] = [
+const HELP: &[&str] = &[
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CLOSE-CLUSTER-LINK-ON-PACKET-DROP <0|1>",
+    "    Also close the link on which a packet is dropped.",
+    "CLUSTERLINK KILL <to|from|all> <node-id>",
+    "    Close the bus links with a node.",
     "CORE-SLOTS [<count of the first core> <of the second> ...]",
     "    How many slots each core has; with counts, moves them.",
     "DIGEST",
     "    A 40 hex digit signature of all data, comparable between servers.",
     "DIGEST-VALUE <key> [<key> ...]",
     "    The signature of each value.",
+    "DROP-CLUSTER-PACKET-FILTER <type>",
+    "    Drop the bus packets of a type; -1 for none.",
     "ERROR <string>",
     "    Answer with this error.",
     "JMAP",
@@ -105,6 +115,11 @@ async fn sleep(call: &Call) -> Result<Out, Error> {
     let own = call.here(|shard, _| shard.id);
     let others = (0..call.shards()).filter(|shard| *shard != own);
     let others: Vec<_> = others.map(|shard| ask(&call.core, shard, move |_, _| std::thread::sleep(pause))).collect();
+    call.here(|shard, io| {
+        if shard.config.cluster_enabled {
+            shard.tell_replication(io, Control::Cluster(ClusterControl::Sleep(pause)));
+        }
+    });
     // They are told at the end of a tick, which must not be when this core wakes up.
     call.core.tasks.turn().await;
     std::thread::sleep(pause);

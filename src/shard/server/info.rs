@@ -181,6 +181,7 @@ impl Shard {
                 ..self.server_info(driver)
             },
             clients: ClientsInfo {
+                cluster_connections: status.bus_links as u64,
                 // As in Redis, a primary is a client of its replica.
                 connected: total(|report| report.clients as u64) + u64::from(has_primary(&status)),
                 maxclients: config.maxclients.into(),
@@ -270,6 +271,7 @@ impl Shard {
             configured_hz: config.hz.into(),
             lru_clock: (now_us / 1_000_000) as u32 & 0x00ff_ffff,
             executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
+            availability_zone: config.availability_zone.clone(),
             config_file: config.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
             listeners,
             ..ServerInfo::default()
@@ -303,6 +305,7 @@ impl Shard {
             maxmemory: self.config.maxmemory,
             maxmemory_policy: self.config.maxmemory_policy.name(),
             allocator: "mimalloc",
+            cluster_links: status.bus_bytes as u64,
             replication_backlog: status.backlog.map_or(0, |backlog| backlog.bytes as u64),
             replication_buffers: (status.replicas_bytes + status.backlog.map_or(0, |backlog| backlog.bytes)) as u64,
             clients_replicas: status.replicas_bytes as u64,

@@ -97,12 +97,14 @@ impl Shard {
         }
         client.about.name = name.unwrap_or_else(|| std::mem::take(&mut client.about.name));
         client.session.proto = proto.unwrap_or(client.session.proto);
-        let role = if self.config.replicaof.is_some() || self.cluster.topology().primary.is_some() {
-            "replica"
-        } else {
-            "master"
-        };
-        write_hello(&mut Writer::new(out, client.session.proto), client.id, self.mode(), role);
+        let role = if self.config.replicaof.is_some() { "replica" } else { "master" };
+        write_hello(
+            &mut Writer::new(out, client.session.proto),
+            client.id,
+            self.mode(),
+            role,
+            &self.config.availability_zone,
+        );
         Ok(())
     }
 

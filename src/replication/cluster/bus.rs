@@ -1,0 +1,202 @@
+//! The sockets of the cluster bus: turns what happens on them into events of the state machine.
+//!
+//! Invariants
+//! - each link of the machine has one socket here, and no event of a link follows its end
+//! - a link on which more than `cluster-link-sendbuf-limit` waits takes nothing more, and is closed within a tenth of a second
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+use tracing::{debug, warn};
+
+use crate::cluster::{Event, LinkId, Loss};
+use crate::config::Config;
+use crate::net::{Links, Target};
+use crate::runtime::{Event as SocketEvent, SocketId};
+use crate::shard::ShardIo;
+use crate::shard::listeners::{self, Listeners};
+
+const LISTENER: u32 = 0;
+/// Token of the descriptor that tells of resolved names.
+const RESOLVED: u32 = 19;
+
+/// With so many links, further connections are closed at once. Two for each of 2000 nodes, and some to spare.
+pub const MAX_LINKS: usize = 4096;
+/// What `cluster-link-sendbuf-limit 0` stands for.
+const DEFAULT_SEND_LIMIT_BYTES: usize = 1 << 30;
+/// For the TLS handshake of an incoming link.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct Bus {
+    pub port: u16,
+    /// Until the node has its data, connections wait in the kernel.
+    listeners: Listeners,
+    links: Links,
+    sockets: HashMap<LinkId, SocketId>,
+    ids: HashMap<SocketId, LinkId>,
+    /// Incoming links that the machine does not know yet, with the time of their arrival.
+    handshakes: HashMap<LinkId, Instant>,
+    accepted: u64,
+    /// How links are made, without an address.
+    template: Target,
+    send_limit_bytes: usize,
+}
+
+fn template(config: &Config) -> Target {
+    Target {
+        host: String::new(),
+        port: 0,
+        from: config.bind_source_addr.parse().ok(),
+        keepalive: Duration::from_secs(config.tcp_keepalive.into()),
+        // Bounded here, as the limit may change while a link lasts.
+        unsent_bytes: usize::MAX,
+        tls: config.cluster_tls(),
+    }
+}
+
+fn send_limit_bytes(config: &Config) -> usize {
+    match config.cluster_link_sendbuf_limit {
+        0 => DEFAULT_SEND_LIMIT_BYTES,
+        bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
+    }
+}
+
+impl Bus {
+    /// Takes the port. The error is for the operator.
+    pub fn open(config: &Config) -> Result<Bus, String> {
+        let port = config.bus_port().ok_or(
+            "The port of the cluster bus, 10000 above that for clients, would lie above 65535. Use a port up to 55535, or set 'cluster-port'.",
+        )?;
+        Ok(Bus {
+            port,
+            listeners: listeners::open_single(config, port, LISTENER)?,
+            links: Links::new(RESOLVED),
+            sockets: HashMap::new(),
+            ids: HashMap::new(),
+            handshakes: HashMap::new(),
+            accepted: 0,
+            template: template(config),
+            send_limit_bytes: send_limit_bytes(config),
+        })
+    }
+
+    pub fn configure(&mut self, config: &Config) {
+        self.template = template(config);
+        self.send_limit_bytes = send_limit_bytes(config);
+    }
+
+    pub fn listen(&mut self, io: &mut ShardIo) {
+        self.listeners.drain(..).for_each(|(token, fd)| io.listen(token, fd));
+    }
+
+    pub fn connect(&mut self, io: &mut ShardIo, link: LinkId, host: String, port: u16) {
+        let socket = self.links.open(io, Target { host, port, ..self.template.clone() });
+        self.enter(link, socket);
+    }
+
+    /// Returns the link's end, if it has no room.
+    pub fn send(&mut self, io: &mut ShardIo, link: LinkId, bytes: &[u8]) -> Option<Event<'static>> {
+        let socket = *self.sockets.get(&link)?;
+        let is_sent = !self.overflows(link) && self.links.send(io, socket, bytes);
+        if is_sent { None } else { self.lose(io, link, Loss::Overflow) }
+    }
+
+    pub fn close(&mut self, io: &mut ShardIo, link: LinkId) {
+        if let Some(socket) = self.sockets.remove(&link) {
+            self.ids.remove(&socket);
+            self.links.close(io, socket);
+        }
+    }
+
+    pub fn links(&self) -> impl Iterator<Item = LinkId> {
+        self.sockets.keys().copied()
+    }
+
+    pub fn pending_bytes(&self, link: LinkId) -> usize {
+        self.sockets.get(&link).map_or(0, |socket| self.links.pending_bytes(*socket))
+    }
+
+    /// Closes the links that are over a limit.
+    pub fn tend(&mut self, io: &mut ShardIo) -> Vec<Event<'static>> {
+        self.links.tend(io, Instant::now());
+        let is_stalled = |link| self.handshakes.get(&link).is_some_and(|since| since.elapsed() > HANDSHAKE_TIMEOUT);
+        let over: Vec<_> = self.links().filter(|link| self.overflows(*link) || is_stalled(*link)).collect();
+        over.into_iter().filter_map(|link| self.lose(io, link, Loss::Overflow)).collect()
+    }
+
+    pub fn owns(&self, event: &SocketEvent<'_>) -> bool {
+        match event {
+            SocketEvent::Accepted { listener, .. } | SocketEvent::AcceptFailed { listener, .. } => {
+                *listener == LISTENER
+            }
+            SocketEvent::Readable { token } => *token == RESOLVED,
+            event => event.socket().is_some_and(|socket| self.ids.contains_key(&socket)),
+        }
+    }
+
+    /// Takes an event that it [owns](Bus::owns).
+    pub fn on_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<Event<'a>> {
+        let link = event.socket().and_then(|socket| self.ids.get(&socket).copied());
+        match self.links.on_event(io, event)? {
+            SocketEvent::Accepted { fd, .. } => self.accept(io, fd).unwrap_or_else(|error| {
+                debug!("A connection to the cluster bus is refused: {error}");
+                None
+            }),
+            SocketEvent::AcceptFailed { error, .. } => {
+                warn!("Error accepting cluster node: {error}. Raise the limit of open files if there are too many.");
+                None
+            }
+            SocketEvent::Received { data, .. } => Some(Event::Received { link: link?, bytes: data }),
+            SocketEvent::Connected { socket, error: None } => self.connected(io, link?, socket),
+            SocketEvent::Connected { error: Some(error), .. } if error.kind() == ErrorKind::ConnectionRefused => {
+                self.lose(io, link?, Loss::Refused)
+            }
+            SocketEvent::Connected { .. } | SocketEvent::Ended { .. } | SocketEvent::SendFailed { .. } => {
+                self.lose(io, link?, Loss::Other)
+            }
+            SocketEvent::Readable { .. }
+            | SocketEvent::ReceivedInto { .. }
+            | SocketEvent::Stopped { .. }
+            | SocketEvent::SentPart { .. }
+            | SocketEvent::Sent { .. } => None,
+        }
+    }
+
+    fn accept(&mut self, io: &mut ShardIo, fd: OwnedFd) -> io::Result<Option<Event<'static>>> {
+        if self.sockets.len() >= MAX_LINKS {
+            return Err(io::Error::other("too many links"));
+        }
+        let socket = self.links.accept(io, fd, self.template.clone())?;
+        self.accepted += 1;
+        let link = LinkId::Incoming(self.accepted);
+        self.enter(link, socket);
+        self.handshakes.insert(link, Instant::now());
+        Ok(if self.template.tls.is_some() { None } else { self.connected(io, link, socket) })
+    }
+
+    fn enter(&mut self, link: LinkId, socket: SocketId) {
+        self.sockets.insert(link, socket);
+        self.ids.insert(socket, link);
+    }
+
+    fn connected(&mut self, io: &mut ShardIo, link: LinkId, socket: SocketId) -> Option<Event<'static>> {
+        let Some((own, peer)) = self.links.ends(socket).and_then(|ends| ends.local.zip(ends.peer)) else {
+            return self.lose(io, link, Loss::Other);
+        };
+        self.handshakes.remove(&link);
+        io.start_receiving(socket);
+        Some(Event::Connected { link, own_ip: own.ip().to_canonical(), peer_ip: peer.ip().to_canonical() })
+    }
+
+    fn overflows(&self, link: LinkId) -> bool {
+        self.pending_bytes(link) > self.send_limit_bytes
+    }
+
+    /// Closes a link; the event for the machine, if that knows it.
+    fn lose(&mut self, io: &mut ShardIo, link: LinkId, reason: Loss) -> Option<Event<'static>> {
+        self.close(io, link);
+        self.handshakes.remove(&link).is_none().then_some(Event::Lost { link, reason })
+    }
+}

@@ -1,0 +1,385 @@
+//! The driver of the cluster's state machine: the bus, `nodes.conf`, the clock, and what cores and replication have to do about a change.
+//!
+//! Invariants
+//! - cores get a new topology first, then the role that goes with it; only then do paused writes go on
+//! - other nodes hear of a change when it is on disk and in force here, or after [`MAX_HOLD_MS`]; a vote always waits for the disk
+//! - a command is answered when every core goes by what it has changed, and that is on disk
+//! - the bus begins when the node's files are loaded
+
+mod bus;
+mod nodes_file;
+
+use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::error;
+
+use super::Replication;
+use crate::base::clock;
+use crate::base::random::random_u64;
+use crate::cluster::{Action, Cluster, Event, ReplicationState, Request};
+use crate::commands::Error;
+use crate::config::{self, Config, PrimaryAddress};
+use crate::observe::replication::Status;
+use crate::resp::Out;
+use crate::runtime::Event as SocketEvent;
+use crate::shard::barrier::BarrierWork;
+use crate::shard::control::{ClusterCommand, ClusterControl};
+use crate::shard::fanout::{Answer, written};
+use crate::shard::orders::Order;
+use crate::shard::{Hold, Message, ShardIo};
+use crate::slots::{CoreEndpoint, SlotMap, SlotSet};
+use bus::Bus;
+pub use bus::MAX_LINKS as MAX_BUS_LINKS;
+use nodes_file::NodesFile;
+
+/// Token of the descriptor that tells of a written `nodes.conf`.
+const SAVED: u32 = 20;
+
+/// How long the bus waits for the disk or for a change of role. Any longer, and others would take this node for failed.
+const MAX_HOLD_MS: u64 = 100;
+
+pub struct ClusterSide {
+    pub machine: Cluster,
+    bus: Bus,
+    file: NodesFile,
+    /// The machine's clock: the Unix time of the start, advanced by the monotonic clock.
+    started: (Instant, u64),
+    /// Until the bus begins: how many cores have still to tell which slots they have keys in, and what the others have told.
+    loading: Option<(usize, SlotSet)>,
+    /// What the machine was told last.
+    replication: ReplicationState,
+
+    /// Cores that have not confirmed the last topology. The next one waits for them.
+    unconfirmed: usize,
+    has_new_topology: bool,
+    /// Whom the cores were last told to follow.
+    primary: Option<PrimaryAddress>,
+    is_changing_role: bool,
+    /// Counts pauses and their ends, so that the barrier of one is not taken for that of the next.
+    pauses: u64,
+    /// Writes are paused, and all of their batches are below this number; until the machine has been told.
+    paused_at: Option<u64>,
+
+    /// Actions that wait, by the invariants above.
+    held: Vec<Action>,
+    bus_held_since_ms: Option<u64>,
+    /// One for each client at most.
+    replies: Vec<HeldReply>,
+}
+
+struct HeldReply {
+    answer: Answer<Result<Out, Error>>,
+    reply: Result<Out, Error>,
+    awaits_disk: bool,
+    awaits_role: bool,
+    /// SAVECONFIG: a failure of the disk is its own.
+    only_saves: bool,
+}
+
+impl ClusterSide {
+    /// Reads `nodes.conf`, takes the bus's port, and sets in `config` what follows from cluster mode. The error is for the operator.
+    pub fn open(config: &mut Config, shards: usize) -> Result<Option<Box<ClusterSide>>, String> {
+        if !config.cluster_enabled {
+            return Ok(None);
+        }
+        check(config)?;
+        let (file, saved) = NodesFile::open(&config.cluster_config_file)?;
+        let path = file.path.display();
+        let bus = Bus::open(config)?;
+        let started = (Instant::now(), clock::unix_ms());
+        let machine = Cluster::new(config, saved.as_deref(), random_u64(), started.1).map_err(|error| {
+            format!("Unrecoverable error: corrupted cluster config file {path}: {error}. Repair it, or remove it to start as a new node.")
+        })?;
+        config::replace(&file.path, machine.nodes_conf().as_bytes())
+            .map_err(|error| format!("The cluster config file {path} cannot be written: {error}"))?;
+        config.replicaof = machine.primary_address();
+        config.databases = config.cluster_databases;
+        let mut side = ClusterSide {
+            machine,
+            bus,
+            file,
+            started,
+            loading: Some((shards, SlotSet::default())),
+            replication: ReplicationState::default(),
+            unconfirmed: 0,
+            has_new_topology: false,
+            primary: config.replicaof.clone(),
+            is_changing_role: false,
+            pauses: 0,
+            paused_at: None,
+            held: Vec::new(),
+            bus_held_since_ms: None,
+            replies: Vec::new(),
+        };
+        side.announce_cores(config, &SlotMap::even(shards));
+        Ok(Some(Box::new(side)))
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.started.1 + self.started.0.elapsed().as_millis() as u64
+    }
+
+    fn tell(&mut self, event: Event<'_>) {
+        let now_ms = self.now_ms();
+        self.machine.handle(event, now_ms);
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let hold_ends_ms = self.bus_held_since_ms.map_or(u64::MAX, |since_ms| since_ms + MAX_HOLD_MS);
+        let after_ms = self.machine.wakes_at().min(hold_ends_ms).saturating_sub(self.started.1);
+        self.started.0.checked_add(Duration::from_millis(after_ms)).filter(|_| self.loading.is_none())
+    }
+
+    pub(super) fn configure(&mut self, config: &Config) {
+        self.bus.configure(config);
+        // The bus stays where it is when the port for clients changes.
+        let mut config = config.clone();
+        config.cluster_port = self.bus.port;
+        let now_ms = self.now_ms();
+        self.machine.configure(&config, now_ms);
+    }
+
+    pub(super) fn announce_cores(&mut self, config: &Config, slots: &SlotMap) {
+        if config.core_endpoints {
+            let endpoint =
+                |core| Some(CoreEndpoint { port: config.core_port(core as u32)?, slots: slots.slots_of(core) });
+            self.tell(Event::Cores((0..slots.cores()).filter_map(endpoint).collect()));
+        }
+    }
+
+    /// Begins to hand the node's slots over. False if it has not joined the cluster yet.
+    pub(super) fn leave(&mut self) -> bool {
+        self.loading.is_none().then(|| self.tell(Event::Leave)).is_some()
+    }
+
+    pub(super) fn role_changed(&mut self) {
+        self.is_changing_role = false;
+    }
+
+    pub(super) fn tend(&mut self, io: &mut ShardIo) {
+        self.bus.tend(io).into_iter().for_each(|event| self.tell(event));
+    }
+
+    pub(super) fn describe(&self, status: &mut Status) {
+        status.bus_links = self.bus.links().count();
+        status.bus_bytes = self.bus.links().map(|link| self.bus.pending_bytes(link)).sum();
+    }
+
+    fn on_used_slots(&mut self, io: &mut ShardIo, slots: &SlotSet) {
+        if let Some((cores, used)) = &mut self.loading {
+            *cores -= 1;
+            used.extend(slots.iter());
+        }
+        if let Some((_, used)) = self.loading.take_if(|(cores, _)| *cores == 0) {
+            self.tell(Event::Loaded(&used));
+            self.file.watch(io, SAVED);
+            self.bus.listen(io);
+        }
+    }
+
+    fn command(&mut self, command: &ClusterCommand, answer: Answer<Result<Out, Error>>) {
+        let ClusterCommand { name, ref args, proto, viewer, has_keys, from_primary, holds_locks } = *command;
+        self.note_changes();
+        let (now_ms, primary) = (self.now_ms(), self.machine.primary_address());
+        let unsent_bytes = &|link| self.bus.pending_bytes(link);
+        let request = Request { name, args: args.args(), viewer, has_keys, from_primary, unsent_bytes };
+        let reply = written(proto, |out| self.machine.command(&request, now_ms, out));
+        let awaits_disk = self.note_changes() && !from_primary;
+        // A change of role waits for all locks, and for the end of what the primary has sent.
+        let awaits_role = !holds_locks && !from_primary && primary != self.machine.primary_address();
+        self.replies.push(HeldReply { answer, reply, awaits_disk, awaits_role, only_saves: name == "saveconfig" });
+    }
+
+    /// Whether the machine has anything new for the file.
+    fn note_changes(&mut self) -> bool {
+        self.has_new_topology |= self.machine.take_topology_changed();
+        self.machine.take_unsaved().then(|| self.file.mark_stale()).is_some()
+    }
+
+    fn on_saved(&mut self) {
+        self.note_changes();
+        if let Some(is_saved) = self.file.take_result(self.now_ms()) {
+            self.tell(Event::Saved(is_saved));
+        }
+    }
+
+    /// Takes the next step in bringing the cores up to date.
+    fn update_cores(&mut self, io: &mut ShardIo, shards: usize) {
+        if self.unconfirmed > 0 {
+            return;
+        }
+        if mem::take(&mut self.has_new_topology) {
+            let topology = Arc::new(self.machine.topology());
+            (0..shards).for_each(|shard| io.post(shard, Message::Order(Order::Topology(topology.clone()))));
+            self.unconfirmed = shards;
+        } else if !self.is_changing_role && self.primary != self.machine.primary_address() {
+            self.primary = self.machine.primary_address();
+            self.is_changing_role = true;
+            io.post(0, Message::Order(Order::ChangeRole { target: self.primary.clone(), reports: true }));
+        }
+    }
+
+    fn release_replies(&mut self, io: &mut ShardIo) {
+        let is_ready = |held: &mut HeldReply| {
+            !(self.unconfirmed > 0
+                || held.awaits_disk && self.file.is_behind()
+                || held.awaits_role && self.is_changing_role)
+        };
+        for held in self.replies.extract_if(.., is_ready) {
+            let failure = self.file.error().filter(|_| held.only_saves);
+            let failure =
+                failure.map(|error| Error::with(format!("ERR error saving the cluster node config: {error}")));
+            held.answer.send(io, failure.map_or(held.reply, Err));
+        }
+    }
+
+    /// The actions that need not wait any longer.
+    fn take_due_actions(&mut self, now_ms: u64) -> Vec<Action> {
+        self.held.append(&mut self.machine.take_actions());
+        let are_cores_behind = self.unconfirmed > 0 || self.is_changing_role;
+        let is_behind = are_cores_behind || self.file.is_behind();
+        let since_ms = self.bus_held_since_ms.unwrap_or(now_ms);
+        let holds_bus = is_behind && now_ms < since_ms + MAX_HOLD_MS;
+        self.bus_held_since_ms = holds_bus.then_some(since_ms);
+        let is_due = |action: &mut Action| match action {
+            Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } => !holds_bus,
+            Action::PauseWrites | Action::ResumeWrites => !are_cores_behind,
+            // Right behind its topology, and so ahead of one that gives the slots back.
+            Action::DropSlots(_) => !self.has_new_topology,
+            Action::MayLeave => !is_behind,
+            Action::Deliver(_) => true,
+        };
+        self.held.extract_if(.., is_due).collect()
+    }
+}
+
+/// What the other directives must be in cluster mode.
+fn check(config: &Config) -> Result<(), &'static str> {
+    if config.sentinel.is_some() {
+        Err("A Sentinel cannot be a node of a cluster: remove 'cluster-enabled yes'.")
+    } else if config.replicaof.is_some() {
+        Err("replicaof directive not allowed in cluster mode: remove it, and use CLUSTER REPLICATE.")
+    } else if (if config.tls_cluster { config.tls_port } else { config.port }) == 0 {
+        Err("A node of a cluster needs a 'port', or a 'tls-port' together with 'tls-cluster yes'.")
+    } else {
+        Ok(())
+    }
+}
+
+impl Replication {
+    /// The node has its data: the bus begins as soon as it is known which slots they are in.
+    pub(super) fn join_cluster(&self, io: &mut ShardIo) {
+        if self.cluster.is_some() {
+            self.order_all(io, || Order::FindUsedSlots);
+        }
+    }
+
+    /// The driver, after its machine has been told where replication stands.
+    fn updated_cluster(&mut self) -> Option<&mut ClusterSide> {
+        let is_loading = self.is_restoring() || self.replica.is_loading();
+        let cluster = self.cluster.as_deref_mut()?;
+        let progress = self.replica.progress().filter(|_| !cluster.is_changing_role);
+        let offset = match cluster.primary {
+            None => self.primary.machine.stream().offset(),
+            Some(_) => progress.map_or(0, |(applied, _)| applied),
+        };
+        let primary_heard_ms = progress.map(|(_, silent_ms)| cluster.now_ms().saturating_sub(silent_ms));
+        let state = ReplicationState { offset, primary_heard_ms, is_loading };
+        if state != mem::replace(&mut cluster.replication, state) {
+            cluster.tell(Event::Replication(state));
+        }
+        Some(cluster)
+    }
+
+    /// Takes what is the cluster's, and returns the rest.
+    pub(super) fn on_cluster_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<SocketEvent<'a>> {
+        let Some(cluster) = self.updated_cluster() else { return Some(event) };
+        if let SocketEvent::Readable { token: SAVED } = event {
+            cluster.on_saved();
+        } else if !cluster.bus.owns(&event) {
+            return Some(event);
+        } else if let Some(event) = cluster.bus.on_event(io, event) {
+            cluster.tell(event);
+        }
+        None
+    }
+
+    pub(super) fn on_cluster_control(&mut self, io: &mut ShardIo, control: ClusterControl) {
+        let Some(cluster) = self.updated_cluster() else { return error!("A core takes this for a node of a cluster.") };
+        match control {
+            ClusterControl::Command { command, answer } => cluster.command(&command, answer),
+            ClusterControl::TopologyTaken => cluster.unconfirmed -= 1,
+            ClusterControl::UsedSlots(slots) => cluster.on_used_slots(io, &slots),
+            ClusterControl::Sleep(duration) => std::thread::sleep(duration),
+            ClusterControl::Publish(publications) => {
+                publications.into_iter().for_each(|publication| cluster.tell(Event::Publish(publication)));
+            }
+        }
+    }
+
+    /// Lets follow what follows from the events of this tick.
+    pub(super) fn end_cluster_tick(&mut self, io: &mut ShardIo) {
+        let stream = self.primary.machine.stream();
+        let (next_number, offset, shards) = (stream.next_number(), stream.offset(), self.shared.shards());
+        let Some(cluster) = self.updated_cluster() else { return };
+        if cluster.loading.is_some() {
+            return cluster.release_replies(io);
+        }
+        // The news of a barrier can overtake another core's last batch.
+        if cluster.paused_at.take_if(|number| *number <= next_number).is_some() {
+            cluster.tell(Event::WritesPaused { offset });
+        }
+        let now_ms = cluster.now_ms();
+        if cluster.machine.wakes_at() <= now_ms {
+            cluster.tell(Event::Woken);
+        }
+        cluster.note_changes();
+        cluster.file.write(now_ms, || cluster.machine.nodes_conf());
+        cluster.update_cores(io, shards);
+        cluster.release_replies(io);
+        let actions = cluster.take_due_actions(now_ms);
+        self.act_for_cluster(io, actions);
+    }
+
+    fn act_for_cluster(&mut self, io: &mut ShardIo, actions: Vec<Action>) {
+        let mut publications = Vec::new();
+        for action in actions {
+            let Some(cluster) = &mut self.cluster else { return };
+            match action {
+                Action::Connect { link, host, port } => cluster.bus.connect(io, link, host, port),
+                Action::Send { link, bytes } => {
+                    if let Some(event) = cluster.bus.send(io, link, &bytes) {
+                        cluster.tell(event);
+                        io.tick_again();
+                    }
+                }
+                Action::Close { link } => cluster.bus.close(io, link),
+                Action::PauseWrites => self.hold_for_failover(io, true),
+                Action::ResumeWrites => self.hold_for_failover(io, false),
+                Action::DropSlots(slots) => self.order_all(io, || Order::DropSlots(slots.clone())),
+                Action::Deliver(publication) => publications.push(publication),
+                Action::MayLeave => self.after_hand_over(io),
+            }
+        }
+        if !publications.is_empty() {
+            io.post(0, Message::Order(Order::BusMessages(publications)));
+        }
+    }
+
+    /// Pauses writes for a manual failover, or lets them go on.
+    fn hold_for_failover(&mut self, io: &mut ShardIo, hold: bool) {
+        let Some(cluster) = &mut self.cluster else { return };
+        cluster.pauses += 1;
+        cluster.paused_at = None;
+        self.primary.machine.is_paused = hold;
+        let pause = cluster.pauses;
+        let after = move |replication: &mut Replication, _: &mut ShardIo, number| {
+            if let Some(cluster) = replication.cluster.as_mut().filter(|cluster| hold && cluster.pauses == pause) {
+                cluster.paused_at = Some(number);
+            }
+        };
+        self.barrier(io, BarrierWork::HoldWrites { why: Hold::Failover, hold }, Box::new(after));
+    }
+}

@@ -1,0 +1,101 @@
+//! `nodes.conf` on disk. A thread of its own writes it, so that a slow disk does not silence the bus.
+//!
+//! Invariants
+//! - the file is replaced as a whole: after a crash it is the old or the new one
+//! - one write at a time; the last one is finished before the process ends
+//! - one process at a time uses it
+
+use std::path::{self, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use tracing::{info, warn};
+
+use crate::config;
+use crate::persistence::Lock;
+use crate::runtime::{Signal, Worker};
+use crate::shard::ShardIo;
+
+/// The pause after a write that has failed.
+const RETRY_MS: u64 = 1000;
+
+pub struct NodesFile {
+    pub path: PathBuf,
+    signal: Arc<Signal>,
+    /// `None` only while this is dropped.
+    writer: Option<Worker<String, io::Result<()>>>,
+    is_writing: bool,
+    /// The table has changed since the last write began.
+    is_stale: bool,
+    /// Why the last write failed, and when.
+    failure: Option<(io::Error, u64)>,
+    _lock: Lock,
+}
+
+impl NodesFile {
+    /// Locks the file; also returns its text, unless it is missing or empty. The error is for the operator.
+    pub fn open(name: &str) -> Result<(NodesFile, Option<String>), String> {
+        let unusable = |error: io::Error| format!("The cluster config file {name} cannot be used: {error}");
+        let path = path::absolute(name).map_err(unusable)?;
+        let lock = Lock::take(&path)
+            .map_err(|error| format!("{error} (Each node needs a writable 'cluster-config-file' of its own.)"))?;
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            text => Some(text.map_err(unusable)?).filter(|text| !text.is_empty()),
+        };
+        let signal = Arc::new(Signal::new().map_err(unusable)?);
+        let target = path.clone();
+        let write = move |text: String| config::replace(&target, text.as_bytes());
+        let writer = Some(Worker::start("nodes-conf", None, signal.clone(), write).map_err(unusable)?);
+        Ok((NodesFile { path, signal, writer, is_writing: false, is_stale: false, failure: None, _lock: lock }, text))
+    }
+
+    /// Reports with `token` when a write has ended.
+    pub fn watch(&self, io: &mut ShardIo, token: u32) {
+        io.watch(token, self.signal.fd());
+    }
+
+    pub fn mark_stale(&mut self) {
+        self.is_stale = true;
+    }
+
+    /// Whether a change has neither been written nor failed to be.
+    pub fn is_behind(&self) -> bool {
+        self.is_writing || self.is_stale
+    }
+
+    pub fn error(&self) -> Option<&io::Error> {
+        self.failure.as_ref().map(|(error, _)| error)
+    }
+
+    /// Begins a write if one is due.
+    pub fn write(&mut self, now_ms: u64, text: impl FnOnce() -> String) {
+        let retries = self.failure.as_ref().is_some_and(|(_, at_ms)| now_ms >= at_ms + RETRY_MS);
+        if !self.is_writing && (self.is_stale || retries) {
+            self.is_stale = false;
+            self.is_writing = self.writer.as_ref().is_some_and(|writer| writer.give(text()));
+        }
+    }
+
+    /// Takes the result of a write: whether the table is on disk now. `None` if it has changed again meanwhile.
+    pub fn take_result(&mut self, now_ms: u64) -> Option<bool> {
+        self.signal.take();
+        let result = self.writer.as_ref()?.done().pop()?;
+        let path = self.path.display();
+        match (&result, &self.failure) {
+            (Err(error), None) => warn!("Could not save {path}: {error}. This node does not vote until it can."),
+            (Ok(()), Some(_)) => info!("{path} can be saved again."),
+            _ => {}
+        }
+        self.is_writing = false;
+        self.failure = result.err().map(|error| (error, now_ms));
+        (!self.is_stale).then_some(self.failure.is_none())
+    }
+}
+
+impl Drop for NodesFile {
+    fn drop(&mut self) {
+        // A panic of the thread is on record.
+        let _ = self.writer.take().map(|writer| writer.end().join());
+    }
+}

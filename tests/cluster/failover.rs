@@ -1,0 +1,90 @@
+//! A replica takes the place of its primary: after a crash, on request, and before a shutdown.
+
+use crate::common::Kind::{Basalt, Redis};
+use crate::common::{Node, wait_until};
+use crate::support::{Cluster, Router, cluster_info, line_of, repeating};
+
+#[track_caller]
+fn wait_for_promotion(node: &Node, key: &str) {
+    wait_until("the replica takes writes", || !node.conn().cmd(&format!("PERSIST {key}")).is_error());
+}
+
+/// Each kind is once the candidate, and needs the vote of the other.
+#[test]
+fn basalt_and_redis_take_over_from_each_other() {
+    let mut cluster = Cluster::start(&[Redis, Basalt(1), Redis], &[Basalt(2)], &[("cluster-node-timeout", "1000")]);
+    let key = cluster.key_of(0);
+    for (round, (old, new)) in [(0, 3), (3, 0)].into_iter().enumerate() {
+        let mut conn = cluster.nodes[old].conn();
+        assert_eq!(conn.ok(&format!("INCR {key}")).int(), round as i64 + 1);
+        assert_eq!(conn.ok("WAIT 1 0").int(), 1);
+        cluster.nodes[old].kill();
+        wait_for_promotion(&cluster.nodes[new], &key);
+        cluster.nodes[old].restart();
+        wait_until("the old primary follows the new", || cluster.nodes[old].info().link_up());
+    }
+    assert_eq!(cluster.nodes[0].conn().ok(&format!("GET {key}")).text(), "2");
+}
+
+#[test]
+fn refused_connections_count_and_redis_rs_follows() {
+    let directives = [("cluster-node-timeout", "600000"), ("cluster-refused-after", "100")];
+    let mut cluster = Cluster::start(&[Basalt(1); 3], &[Basalt(1)], &directives);
+    let key = cluster.key_of(0);
+    let seeds = cluster.nodes.iter().map(|node| format!("redis://127.0.0.1:{}", node.port));
+    let builder = redis::cluster::ClusterClient::builder(seeds).min_retry_wait(1).max_retry_wait(20);
+    let mut client = builder.build().and_then(|client| client.get_connection()).expect("a cluster");
+    let mut increment = || redis::cmd("INCR").arg(&key).query::<i64>(&mut client).ok();
+    assert_eq!(increment(), Some(1));
+    wait_until("the replica has it", || cluster.nodes[3].conn().ok("DBSIZE").int() == 1);
+    cluster.nodes[0].kill();
+    wait_until("the client writes again", || increment().inspect(|count| assert_eq!(*count, 2)).is_some());
+}
+
+#[test]
+fn manual_failovers_lose_no_write_and_show_no_error() {
+    let cluster = Cluster::start(&[Basalt(2), Basalt(1), Basalt(1)], &[Basalt(1)], &[]);
+    let (key, mut router, mut count) = (cluster.key_of(0), Router::new(cluster.nodes[1].port), 0);
+    let write = || {
+        count += 1;
+        assert_eq!(router.run(&["INCR", &key]).expect("a reply").int(), count);
+    };
+    repeating(write, || {
+        for (old, new) in [(0, 3), (3, 0), (0, 3)] {
+            cluster.nodes[new].conn().ok("CLUSTER FAILOVER");
+            wait_until("the roles are swapped", || cluster.nodes[old].info().link_up());
+        }
+    });
+    assert_eq!(cluster.nodes[3].info().number("sync_full"), 0);
+}
+
+#[test]
+fn sigterm_hands_the_slots_over() {
+    let mut cluster = Cluster::start(&[Basalt(2), Basalt(1)], &[Basalt(1)], &[("cluster-node-timeout", "600000")]);
+    let (key, mut router, mut count) = (cluster.key_of(0), Router::new(cluster.nodes[1].port), 0);
+    let write = || {
+        if let Ok(reply) = router.run(&["INCR", &key]) {
+            count += 1;
+            assert_eq!(reply.int(), count);
+        }
+    };
+    repeating(write, || cluster.nodes[0].stop());
+    wait_for_promotion(&cluster.nodes[2], &key);
+    assert_eq!(cluster.nodes[2].conn().ok(&format!("GET {key}")).text(), count.to_string());
+    cluster.nodes[0].restart();
+    assert!(line_of(&cluster.nodes[0], &cluster.ids[0]).contains("myself,slave"));
+    // Without a replica there is nobody to wait for.
+    cluster.nodes[1].stop();
+}
+
+#[test]
+fn a_minority_takes_no_writes_and_elects_nobody() {
+    let cluster = Cluster::start(&[Basalt(1); 3], &[Basalt(1)], &[("cluster-node-timeout", "1000")]);
+    let (alone, set) = (&cluster.nodes[2], format!("SET {} 1", cluster.key_of(2)));
+    cluster.nodes[..2].iter().for_each(Node::pause);
+    wait_until("writes are refused", || alone.conn().cmd(&set).text().starts_with("CLUSTERDOWN"));
+    wait_until("the replica has noticed", || cluster_info(&cluster.nodes[3], "cluster_state") == "fail");
+    assert!(cluster.nodes[3].info().is_replica());
+    cluster.nodes[..2].iter().for_each(Node::resume);
+    wait_until("writes are taken", || !alone.conn().cmd(&set).is_error());
+}

@@ -1,0 +1,8 @@
+//! Clusters of Basalt nodes, and of Basalt and Redis together.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod failover;
+mod node;
+mod support;

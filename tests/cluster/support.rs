@@ -1,0 +1,176 @@
+//! Clusters of [`Node`]s on loopback, and a client that follows redirections.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::io;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::common::{Conn, Kind, Node, Reply, free_port, slot_of, wait_until};
+
+/// Within the ports that `free_port` has checked; core endpoints take those between.
+const BUS_PORT_OFFSET: u16 = 7;
+const MAX_REDIRECTIONS: usize = 10_000;
+
+pub fn bus_port(node: &Node) -> u16 {
+    node.port + BUS_PORT_OFFSET
+}
+
+/// A node in cluster mode that knows no other.
+pub fn start_node(kind: Kind, directives: &[(&str, &str)]) -> Node {
+    let port = free_port();
+    let (bus, cores) = ((port + BUS_PORT_OFFSET).to_string(), (port + 1).to_string());
+    let mut all = vec![("cluster-enabled", "yes"), ("cluster-port", &bus), ("repl-timeout", "60")];
+    if kind != Kind::Redis {
+        all.push(("core-port-base", &cores));
+    }
+    all.extend(directives);
+    Node::start_on(port, kind, &all)
+}
+
+#[track_caller]
+pub fn id(node: &Node) -> String {
+    node.conn().ok("CLUSTER MYID").text()
+}
+
+/// A field of CLUSTER INFO; empty while the node does not tell.
+pub fn cluster_info(node: &Node, field: &str) -> String {
+    let text = node.conn().cmd("CLUSTER INFO").text();
+    text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default().to_owned()
+}
+
+/// What `viewer` says of a node in CLUSTER NODES; empty if it does not know it.
+pub fn line_of(viewer: &Node, id: &str) -> String {
+    viewer.conn().cmd("CLUSTER NODES").text().lines().find(|line| line.starts_with(id)).unwrap_or_default().to_owned()
+}
+
+/// A key in one of these slots.
+pub fn key_in(slots: RangeInclusive<u16>) -> String {
+    (0..).map(|n: u32| format!("key{n}")).find(|key| slots.contains(&slot_of(key.as_bytes()))).expect("a key")
+}
+
+pub struct Cluster {
+    /// First those that began as primaries.
+    pub nodes: Vec<Node>,
+    pub ids: Vec<String>,
+    primaries: usize,
+}
+
+impl Cluster {
+    /// The primaries share the slots evenly; replica `n` follows primary `n`, round and round. Returns when all agree and are in sync.
+    #[track_caller]
+    pub fn start(primaries: &[Kind], replicas: &[Kind], directives: &[(&str, &str)]) -> Cluster {
+        Cluster::of(
+            primaries.iter().chain(replicas).map(|kind| start_node(*kind, directives)).collect(),
+            primaries.len(),
+        )
+    }
+
+    /// The same with nodes that run already.
+    #[track_caller]
+    pub fn of(nodes: Vec<Node>, primaries: usize) -> Cluster {
+        let cluster = Cluster { ids: nodes.iter().map(id).collect(), nodes, primaries };
+        for (n, node) in cluster.nodes.iter().enumerate() {
+            let mut conn = node.conn();
+            conn.ok(&format!("CLUSTER SET-CONFIG-EPOCH {}", n + 1));
+            if n < primaries {
+                let (first, last) = cluster.slots(n).into_inner();
+                conn.ok(&format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
+            }
+            for other in &cluster.nodes[..n] {
+                conn.ok(&format!("CLUSTER MEET 127.0.0.1 {} {}", other.port, bus_port(other)));
+            }
+        }
+        for (n, replica) in cluster.nodes.iter().enumerate().skip(primaries) {
+            let replicate = format!("CLUSTER REPLICATE {}", cluster.ids[n % primaries]);
+            wait_until("a replica knows its primary", || !replica.conn().cmd(&replicate).is_error());
+        }
+        for (n, node) in cluster.nodes.iter().enumerate() {
+            wait_until("a node serves", || {
+                cluster_info(node, "cluster_state") == "ok" && (n < primaries || node.info().link_up())
+            });
+            for (n, id) in cluster.ids.iter().enumerate() {
+                let role = if n < primaries { "master -" } else { &cluster.ids[n % primaries] };
+                wait_until("a node knows the role of another", || line_of(node, id).contains(role));
+            }
+        }
+        cluster
+    }
+
+    /// The slots that a primary began with.
+    pub fn slots(&self, primary: usize) -> RangeInclusive<u16> {
+        let first = |primary: usize| (primary * 16384 / self.primaries) as u16;
+        first(primary)..=first(primary + 1) - 1
+    }
+
+    /// A key in those.
+    pub fn key_of(&self, primary: usize) -> String {
+        key_in(self.slots(primary))
+    }
+}
+
+/// Follows MOVED and ASK; every other reply is the caller's.
+pub struct Router {
+    seed: String,
+    owners: HashMap<u16, String>,
+    conns: HashMap<String, Conn>,
+}
+
+impl Router {
+    /// Asks the node at `port` for what it does not know.
+    pub fn new(port: u16) -> Router {
+        Router { seed: format!("127.0.0.1:{port}"), owners: HashMap::new(), conns: HashMap::new() }
+    }
+
+    /// Runs a command whose first argument is its key. After an error it may or may not have run.
+    pub fn run(&mut self, args: &[&str]) -> io::Result<Reply> {
+        let slot = slot_of(args[1].as_bytes());
+        let mut address = self.owners.remove(&slot).unwrap_or_else(|| self.seed.clone());
+        for _ in 0..MAX_REDIRECTIONS {
+            let reply = self.exchange(&address, args)?;
+            let error = if reply.is_error() { reply.text() } else { String::new() };
+            match error.split(' ').collect::<Vec<_>>()[..] {
+                ["MOVED", _, to] => address = to.to_owned(),
+                ["ASK", _, to] => {
+                    address = to.to_owned();
+                    self.exchange(to, &["ASKING"])?;
+                }
+                _ => {
+                    self.owners.insert(slot, address);
+                    return Ok(reply);
+                }
+            }
+        }
+        Err(io::Error::other("redirected without end"))
+    }
+
+    fn exchange(&mut self, address: &str, args: &[&str]) -> io::Result<Reply> {
+        let conn = match self.conns.entry(address.to_owned()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(Conn::try_open(address)?),
+        };
+        conn.send(args).and_then(|()| conn.read()).inspect_err(|_| drop(self.conns.remove(address)))
+    }
+}
+
+/// Repeats `step` on another thread while `work` runs, and once more after it.
+pub fn repeating(mut step: impl FnMut() + Send, work: impl FnOnce()) {
+    struct StopOnDrop<'a>(&'a AtomicBool);
+    impl Drop for StopOnDrop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let stop = AtomicBool::new(false);
+    step();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                step();
+            }
+            step();
+        });
+        let _stop = StopOnDrop(&stop);
+        work();
+    });
+}
