@@ -12,6 +12,7 @@
 //!
 //! Basalt is what cargo built, or BASALT_TEST_SERVER; the peer is `redis-server`, or REDIS_SERVER (a valkey-server may be named).
 
+mod cluster;
 mod failover;
 mod load;
 mod places;
@@ -19,6 +20,9 @@ mod steady;
 mod sync;
 
 // Starting nodes, the raw client and the reader of /proc of the black-box tests; medians and tables of the comparison.
+#[path = "../../tests/cluster/support.rs"]
+#[allow(dead_code)] // the benchmark uses a part
+mod cluster_support;
 #[path = "../../tests/common/mod.rs"]
 mod common;
 #[path = "../compare/stats.rs"]
@@ -73,6 +77,7 @@ fn command() -> Command {
         )
         .arg(flag("without-redis", "Leave redis-server out of the steady state: to compare two builds"))
         .arg(flag("failover", "Only: from the kill of a primary to the first write, under Sentinel"))
+        .arg(flag("cluster", "Only: failover and resharding in a cluster"))
         // cargo bench passes this to every benchmark.
         .arg(Arg::new("bench").long("bench").action(ArgAction::SetTrue).hide(true))
 }
@@ -107,13 +112,17 @@ pub fn name(kind: Kind) -> String {
 fn run(matches: &ArgMatches) -> Result<(), Error> {
     let options = Options::of(matches);
     stats::print_machine();
-    let only: Vec<&str> = ["sync", "steady", "failover"].into_iter().filter(|name| matches.get_flag(name)).collect();
+    let only: Vec<&str> =
+        ["sync", "steady", "failover", "cluster"].into_iter().filter(|name| matches.get_flag(name)).collect();
     let wanted = |name: &str| only.is_empty() || only.contains(&name);
     if wanted("sync") {
         sync::run(&options)?;
     }
     if wanted("steady") {
         steady::run(&options)?;
+    }
+    if wanted("cluster") {
+        cluster::run(&options)?;
     }
     if wanted("failover") {
         failover::run(&options)?;
