@@ -22,9 +22,9 @@ use crate::persistence::{SnapshotFile, Syncs};
 use crate::rdb::StreamPosition;
 use crate::replication::primary::io::Cut;
 use crate::runtime::Worker;
+use crate::shard::ShardIo;
 use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
-use crate::shard::{Message, ShardIo};
 use crate::snapshot::assembly::{Delivery, Sink, Snapshot, Stage};
 use crate::snapshot::{Chunk, SnapshotFormat};
 
