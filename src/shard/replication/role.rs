@@ -99,7 +99,7 @@ impl Shard {
     pub(in crate::shard) fn set_role(&mut self, role: Role) {
         self.replication.role = role;
         if self.config.sentinel.is_none() {
-            let is_replica = Role::of(&self.config).is_replica() || matches!(role, Role::Replica { .. });
+            let is_replica = if role == Role::Restoring { Role::of(&self.config) } else { role }.is_replica();
             logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
         }
         self.rest_expiry_mode();
