@@ -38,6 +38,9 @@ fn refused_connections_count_and_redis_rs_follows() {
     assert_eq!(increment(), Some(1));
     wait_until("the replica has it", || cluster.nodes[3].conn().ok("DBSIZE").int() == 1);
     cluster.nodes[0].kill();
+    wait_for_promotion(&cluster.nodes[3], &key);
+    // This client reads the slot map again after a MOVED, but not after a refused connection.
+    cluster.nodes[0].restart();
     wait_until("the client writes again", || increment().inspect(|count| assert_eq!(*count, 2)).is_some());
 }
 

@@ -94,3 +94,25 @@ fn a_group_without_plain_ports_fails_over() {
     assert_eq!(client.cmd("INCR n").int(), 2);
     wait_up_to(BOUND, "the other replica follows", || client.cmd("WAIT 1 100").int() == 1);
 }
+
+#[test]
+fn the_cluster_bus_wants_a_certificate_where_clients_need_none() {
+    let pki = Pki::new();
+    let start = |launch: Launch| {
+        let bus = free_port();
+        let lines = "cluster-enabled yes\ntls-cluster yes\ntls-auth-clients no\nrepl-diskless-sync-delay 0";
+        (pki.launch(launch, &format!("{lines}\ncluster-port {bus}")).start(), bus)
+    };
+    let ((redis, _), (basalt, bus)) = (start(Launch::redis()), start(Launch::basalt()));
+    let (mut primary, mut replica) = (redis.conn(), basalt.conn());
+    primary.ok("CLUSTER ADDSLOTSRANGE 0 16383");
+    primary.ok(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", basalt.port + 1));
+    let replicate = format!("CLUSTER REPLICATE {}", primary.ok("CLUSTER MYID").text());
+    wait_until("they have met", || !replica.cmd(&replicate).is_error());
+    wait_until("the link is up", || is_linked(&mut replica));
+    let moved = |port: u16| format!("MOVED 15495 127.0.0.1:{port}");
+    wait_until("a plain client is told the plain port", || replica.cmd("GET a").text() == moved(redis.port));
+    assert_eq!(pki.connect(basalt.port + 1, "").cmd("GET a").text(), moved(redis.port + 1));
+    let _stranger = pki.connect(bus, "");
+    wait_for_log(&basalt, "peer sent no certificates");
+}
