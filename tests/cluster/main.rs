@@ -5,4 +5,6 @@ mod common;
 
 mod failover;
 mod node;
+mod slot_commands;
 mod support;
+mod tools;
