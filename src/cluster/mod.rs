@@ -23,6 +23,8 @@ mod nodes_conf;
 mod ownership;
 mod ranges;
 mod receive;
+#[cfg(test)]
+mod simulator;
 mod slot_commands;
 mod table;
 mod views;

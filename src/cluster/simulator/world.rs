@@ -1,0 +1,443 @@
+//! Hosts with a machine, a disk and a clock each, and the network between them. It does what the driver does, with the same bytes.
+//!
+//! Links behave like TCP: ordered, delayed by a lost packet, held up by a partition, reset when one end is gone.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, Ipv4Addr};
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+
+use crate::cluster::node::NodeId;
+use crate::cluster::ranges::Ranges;
+use crate::cluster::{Action, Cluster, Event, LinkId, Loss, ReplicationState, Request, Viewer};
+use crate::config::Config;
+use crate::resp::{OwnedArgs, Proto, written};
+use crate::slots::SLOTS;
+use crate::types::dice::Dice;
+
+const UNIX_START_MS: u64 = 1_700_000_000_000;
+const RETRANSMIT_MS: u64 = 200;
+
+#[derive(Default)]
+pub struct Host {
+    pub machine: Option<Cluster>,
+    pub disk: Option<String>,
+    pub address: u32,
+    /// Hosts on different sides cannot reach each other.
+    pub side: usize,
+    /// Like SIGSTOP.
+    pub is_stalled: bool,
+    pub offset: u64,
+    pub are_writes_paused: bool,
+    pub may_leave: bool,
+    /// Its clock: milliseconds in a true second, and how far it is ahead.
+    rate: u64,
+    skew_ms: u64,
+    /// Counts crashes. What was on its way to an earlier process is not delivered.
+    life: u32,
+    wake_ms: u64,
+    is_saving: bool,
+    links: HashMap<LinkId, Option<Peer>>,
+}
+
+#[derive(Clone, Copy)]
+struct Peer {
+    host: usize,
+    life: u32,
+    link: LinkId,
+    /// When the last packet to it arrives.
+    arrival_ms: u64,
+}
+
+enum What {
+    Wake,
+    Saved(String),
+    WritesPaused,
+    /// Happens to the host that connects.
+    Connect(LinkId),
+    Data(LinkId, Bytes),
+    Lost(LinkId),
+}
+
+struct Delivery {
+    to: usize,
+    life: u32,
+    from: usize,
+    what: What,
+}
+
+pub struct World {
+    pub hosts: Vec<Host>,
+    pub config: Config,
+    pub announces_names: bool,
+    pub loss_percent: usize,
+    pub max_save_ms: usize,
+    pub now_ms: u64,
+    pub dice: Dice,
+    pub traffic: super::Traffic,
+    max_connect_ms: usize,
+    queue: BTreeMap<u64, VecDeque<Delivery>>,
+    /// What a partition or a stall holds up, in order.
+    held: VecDeque<Delivery>,
+    last_link: u64,
+    /// What each primary has ever taken itself to own, by epoch.
+    claims: BTreeMap<u64, Vec<(usize, Ranges)>>,
+}
+
+impl Host {
+    pub fn ip(&self) -> IpAddr {
+        Ipv4Addr::from(0x0a00_0001 + self.address).into()
+    }
+
+    fn clock_ms(&self, now_ms: u64) -> u64 {
+        UNIX_START_MS + self.skew_ms + now_ms * self.rate / 1000
+    }
+}
+
+impl World {
+    pub fn new(seed: u64, node_timeout_ms: u64) -> World {
+        let mut config = Config::default();
+        (config.cluster_node_timeout, config.cluster_replica_validity_factor) = (node_timeout_ms, 0);
+        World {
+            hosts: Vec::new(),
+            config,
+            announces_names: false,
+            loss_percent: 0,
+            max_save_ms: 5,
+            now_ms: 0,
+            dice: Dice::new(seed),
+            traffic: super::Traffic::default(),
+            max_connect_ms: 2,
+            queue: BTreeMap::new(),
+            held: VecDeque::new(),
+            last_link: 0,
+            claims: BTreeMap::new(),
+        }
+    }
+
+    /// Its clock is up to 2% fast or slow, and up to a minute ahead.
+    pub fn add_host(&mut self) -> usize {
+        let (rate, skew_ms) = (980 + self.dice.below(41) as u64, self.dice.below(60_000) as u64);
+        self.hosts.push(Host { address: self.hosts.len() as u32, offset: 1, rate, skew_ms, ..Host::default() });
+        self.hosts.len() - 1
+    }
+
+    /// Starts a cluster from files. The first hosts are the primaries; host `n` is in shard `n % shards`.
+    pub fn populate(&mut self, nodes: usize, shards: usize) {
+        let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::random(&mut self.dice)).collect();
+        let mut lines = Vec::new();
+        for id in &ids {
+            let host = self.add_host();
+            let (shard, first_slot) = (host % shards, |shard| shard * usize::from(SLOTS) / shards);
+            let role = if host < shards {
+                format!("master - 0 0 {} connected {}-{}\n", shard + 1, first_slot(shard), first_slot(shard + 1) - 1)
+            } else {
+                format!("slave {} 0 0 {} connected\n", ids[shard], shard + 1)
+            };
+            lines.push((format!("{id} {}:6379@16379 ", self.hosts[host].ip()), role));
+        }
+        // A million greetings at the same moment would not fit in memory.
+        self.max_connect_ms = nodes;
+        for host in 0..nodes {
+            let words = lines
+                .iter()
+                .enumerate()
+                .flat_map(|(of, (name, role))| [name.as_str(), if of == host { "myself," } else { "" }, role]);
+            self.hosts[host].disk = Some(words.collect());
+            self.start(host);
+        }
+        self.run(2100 + nodes as u64);
+        self.max_connect_ms = 2;
+        self.converge(100);
+    }
+
+    pub fn machine(&self, host: usize) -> &Cluster {
+        self.hosts[host].machine.as_ref().expect("the host runs")
+    }
+
+    pub fn id(&self, host: usize) -> NodeId {
+        self.machine(host).myself().id
+    }
+
+    pub fn running(&self) -> impl Iterator<Item = &Cluster> {
+        self.hosts.iter().filter_map(|host| host.machine.as_ref())
+    }
+
+    pub fn start(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        if host.machine.is_some() {
+            return;
+        }
+        if self.announces_names {
+            self.config.cluster_announce_hostname = format!("host-{index}");
+        }
+        host.machine = Some(
+            Cluster::new(&self.config, host.disk.as_deref(), self.dice.roll(), host.clock_ms(self.now_ms)).unwrap(),
+        );
+        (host.wake_ms, host.is_saving, host.are_writes_paused) = (u64::MAX, false, false);
+        self.set_offset(index, self.hosts[index].offset);
+    }
+
+    pub fn set_offset(&mut self, host: usize, offset: u64) {
+        self.hosts[host].offset = offset;
+        let primary_heard_ms = Some(self.hosts[host].clock_ms(self.now_ms));
+        self.tell(host, Event::Replication(ReplicationState { offset, primary_heard_ms, is_loading: false }));
+    }
+
+    /// Like kill -9: a save in progress is lost.
+    pub fn kill(&mut self, host: usize) {
+        self.hosts[host].machine = None;
+        self.reset_links(host);
+        self.hosts[host].life += 1;
+    }
+
+    pub fn reset_links(&mut self, host: usize) {
+        let mut links: Vec<LinkId> = self.hosts[host].links.keys().copied().collect();
+        links.sort();
+        for link in links {
+            self.close(host, link);
+            self.tell(host, Event::Lost { link, reason: Loss::Other });
+        }
+    }
+
+    /// Changes sides or stalls, and delivers what can now get through.
+    pub fn rearrange(&mut self, mut change: impl FnMut(usize, &mut Host)) {
+        self.hosts.iter_mut().enumerate().for_each(|(index, host)| change(index, host));
+        std::mem::take(&mut self.held).into_iter().for_each(|delivery| self.deliver(delivery));
+    }
+
+    /// Runs a CLUSTER subcommand, and returns the reply in RESP.
+    pub fn command(&mut self, host: usize, line: &str) -> String {
+        let now_ms = self.hosts[host].clock_ms(self.now_ms);
+        let Some(machine) = &mut self.hosts[host].machine else { return String::new() };
+        let reply = command(machine, line, now_ms);
+        self.carry_out(host);
+        reply
+    }
+
+    pub fn tell(&mut self, host: usize, event: Event<'_>) {
+        let now_ms = self.hosts[host].clock_ms(self.now_ms);
+        if let Some(machine) = &mut self.hosts[host].machine {
+            machine.handle(event, now_ms);
+            self.carry_out(host);
+        }
+    }
+
+    pub fn run(&mut self, duration_ms: u64) {
+        let end_ms = self.now_ms + duration_ms;
+        while let Some(due) = self.queue.first_entry().filter(|due| *due.key() <= end_ms) {
+            self.now_ms = *due.key();
+            due.remove().into_iter().for_each(|delivery| self.deliver(delivery));
+        }
+        self.now_ms = end_ms;
+    }
+
+    /// Returns how long it took, to a multiple of `step_ms`.
+    #[track_caller]
+    pub fn run_until(&mut self, step_ms: u64, condition: impl Fn(&World) -> bool) -> u64 {
+        let start_ms = self.now_ms;
+        while !condition(self) {
+            if self.now_ms > start_ms + 20 * self.config.cluster_node_timeout {
+                let tables: Vec<String> =
+                    self.running().take(12).map(|machine| format!("{:.3000}", machine.nodes_conf())).collect();
+                panic!("the condition is never met:\n{}", tables.join("\n"));
+            }
+            self.run(step_ms);
+        }
+        self.now_ms - start_ms
+    }
+
+    /// Runs until the cluster is up everywhere, and every node sees every running node as that sees itself.
+    #[track_caller]
+    pub fn converge(&mut self, step_ms: u64) -> u64 {
+        self.run_until(step_ms, |world| {
+            world.running().all(|machine| machine.state.is_ok) && world.hosts.iter().all(|host| world.is_known(host))
+        })
+    }
+
+    pub fn is_known(&self, host: &Host) -> bool {
+        let Some(subject) = &host.machine else { return true };
+        let (truth, ip) = (subject.myself(), host.ip().to_string());
+        let true_head = &subject.table[subject.table.head(0)];
+        self.running().all(|Cluster { table, .. }| {
+            table.find(&truth.id).is_some_and(|key| {
+                let (node, head) = (&table[key], &table[table.head(key)]);
+                (key == 0 || node.is_linked())
+                    && node.is_healthy()
+                    && head.is_primary()
+                    && (&node.slots, &node.address.ip, node.shard) == (&truth.slots, &ip, truth.shard)
+                    && (head.id, head.config_epoch) == (true_head.id, true_head.config_epoch)
+            })
+        })
+    }
+
+    fn deliver(&mut self, delivery: Delivery) {
+        let Delivery { to, life, from, .. } = delivery;
+        if self.hosts[to].life != life {
+            return;
+        }
+        if self.hosts[to].is_stalled || self.hosts[to].side != self.hosts[from].side {
+            // An attempt to connect is left to time out.
+            if !matches!(delivery.what, What::Connect(_)) {
+                self.held.push_back(delivery);
+            }
+            return;
+        }
+        let host = &mut self.hosts[to];
+        match delivery.what {
+            What::Wake if host.wake_ms > self.now_ms => {}
+            What::Wake => {
+                host.wake_ms = u64::MAX;
+                self.tell(to, Event::Woken);
+            }
+            What::Saved(text) => {
+                (host.disk, host.is_saving) = (Some(text), false);
+                self.tell(to, Event::Saved(true));
+            }
+            What::WritesPaused => self.tell(to, Event::WritesPaused { offset: self.hosts[to].offset }),
+            What::Connect(link) | What::Data(link, _) | What::Lost(link) if !host.links.contains_key(&link) => {}
+            What::Connect(link) => self.establish(to, link, from),
+            What::Data(link, bytes) => {
+                let cut = if self.loss_percent > 0 { self.dice.below(bytes.len()) } else { 0 };
+                for bytes in [&bytes[..cut], &bytes[cut..]].into_iter().filter(|part| !part.is_empty()) {
+                    self.tell(to, Event::Received { link, bytes });
+                }
+            }
+            What::Lost(link) => {
+                host.links.remove(&link);
+                self.tell(to, Event::Lost { link, reason: Loss::Other });
+            }
+        }
+    }
+
+    fn establish(&mut self, client: usize, link: LinkId, server: usize) {
+        if self.hosts[server].machine.is_none() {
+            self.hosts[client].links.remove(&link);
+            return self.tell(client, Event::Lost { link, reason: Loss::Refused });
+        }
+        if self.hosts[server].is_stalled {
+            return;
+        }
+        self.last_link += 1;
+        let accepted = LinkId::Incoming(self.last_link);
+        for (host, link, other, other_link) in [(server, accepted, client, link), (client, link, server, accepted)] {
+            let peer = Peer { host: other, life: self.hosts[other].life, link: other_link, arrival_ms: 0 };
+            self.hosts[host].links.insert(link, Some(peer));
+            self.tell(host, Event::Connected { link, own_ip: self.hosts[host].ip(), peer_ip: self.hosts[other].ip() });
+        }
+    }
+
+    fn post(&mut self, delay_ms: u64, to: usize, from: usize, what: What) {
+        self.queue.entry(self.now_ms + delay_ms).or_default().push_back(Delivery {
+            to,
+            life: self.hosts[to].life,
+            from,
+            what,
+        });
+    }
+
+    fn transmit(&mut self, from: usize, link: LinkId, what: impl FnOnce(LinkId) -> What) {
+        let Some(Some(peer)) = self.hosts[from].links.get_mut(&link) else { return };
+        let mut delay_ms = 1 + self.dice.below(2) as u64;
+        while self.dice.below(100) < self.loss_percent && delay_ms < 16 * RETRANSMIT_MS {
+            delay_ms = 2 * delay_ms + RETRANSMIT_MS;
+        }
+        peer.arrival_ms = peer.arrival_ms.max(self.now_ms + delay_ms);
+        self.queue.entry(peer.arrival_ms).or_default().push_back(Delivery {
+            to: peer.host,
+            life: peer.life,
+            from,
+            what: what(peer.link),
+        });
+    }
+
+    fn close(&mut self, host: usize, link: LinkId) {
+        self.transmit(host, link, What::Lost);
+        self.hosts[host].links.remove(&link);
+    }
+
+    fn resolve(&self, name: &str) -> Option<usize> {
+        let Ok(ip) = name.parse::<Ipv4Addr>() else { return name.strip_prefix("host-")?.parse().ok() };
+        let first_owner = u32::from(ip) as usize - 0x0a00_0001;
+        [first_owner]
+            .into_iter()
+            .chain(0..self.hosts.len())
+            .find(|host| self.hosts.get(*host).is_some_and(|host| host.ip() == ip))
+    }
+
+    fn carry_out(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        let Some(machine) = &mut host.machine else { return };
+        let (actions, has_changed) = (machine.take_actions(), machine.take_topology_changed());
+        let text = (!host.is_saving && machine.take_unsaved()).then(|| machine.nodes_conf());
+        let wake_ms = ((machine.wakes_at() - UNIX_START_MS - host.skew_ms) * 1000).div_ceil(host.rate).max(self.now_ms);
+        if wake_ms < host.wake_ms {
+            host.wake_ms = wake_ms;
+            self.post(wake_ms - self.now_ms, index, index, What::Wake);
+        }
+        if let Some(text) = text {
+            self.hosts[index].is_saving = true;
+            let delay_ms = 1 + self.dice.below(self.max_save_ms) as u64;
+            self.post(delay_ms, index, index, What::Saved(text));
+        }
+        if has_changed {
+            self.check_claim(index);
+        }
+        actions.into_iter().for_each(|action| self.act(index, action));
+    }
+
+    fn act(&mut self, host: usize, action: Action) {
+        match action {
+            Action::Connect { link, host: name, .. } => {
+                self.hosts[host].links.insert(link, None);
+                if let Some(server) = self.resolve(&name) {
+                    let delay_ms = 1 + self.dice.below(self.max_connect_ms) as u64;
+                    self.post(delay_ms, host, server, What::Connect(link));
+                }
+            }
+            Action::Send { link, bytes } => {
+                self.traffic.count(bytes.len());
+                self.transmit(host, link, |link| What::Data(link, bytes));
+            }
+            Action::Close { link } => self.close(host, link),
+            Action::PauseWrites => {
+                self.hosts[host].are_writes_paused = true;
+                self.post(1, host, host, What::WritesPaused);
+            }
+            Action::ResumeWrites => self.hosts[host].are_writes_paused = false,
+            Action::MayLeave => self.hosts[host].may_leave = true,
+            Action::DropSlots(_) | Action::Deliver(_) => {}
+        }
+    }
+
+    /// The invariant: no slot has two owners in one epoch, not even at different times.
+    fn check_claim(&mut self, host: usize) {
+        let myself = self.machine(host).myself();
+        let (epoch, claim) = (myself.config_epoch, (host, myself.slots.clone()));
+        let claims = self.claims.entry(epoch).or_default();
+        if !claim.1.is_empty() && !claims.contains(&claim) {
+            for (other, slots) in claims.iter().filter(|(other, _)| *other != host) {
+                assert_eq!(slots.without(&claim.1), *slots, "hosts {host} and {other} own a slot in epoch {epoch}");
+            }
+            claims.push(claim);
+        }
+    }
+}
+
+pub fn command(machine: &mut Cluster, line: &str, now_ms: u64) -> String {
+    let mut args = OwnedArgs::default();
+    ["cluster"].into_iter().chain(line.split(' ')).for_each(|word| args.push(word.as_bytes()));
+    let name = line.split(' ').next().unwrap();
+    let request = Request {
+        name,
+        args: args.args(),
+        viewer: Viewer::default(),
+        has_keys: false,
+        from_primary: false,
+        unsent_bytes: &|_| 0,
+    };
+    written(Proto::Resp2, |out| {
+        machine.command(&request, now_ms, out).unwrap_or_else(|error| out.error(error.message()))
+    })
+}
