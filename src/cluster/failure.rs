@@ -2,6 +2,9 @@
 //!
 //! A node is suspected (PFAIL) when it has been silent for the node timeout, and has failed (FAIL) when a majority of the voters suspect it. Silence counts from
 //! the last sign of life, but a node always gets half the timeout to answer a PING: a stall of this node is not the others' silence.
+//!
+//! A node in a minority may itself be the one that is cut off. Until shortly after that has ended it keeps its suspicions to itself: links return one by one
+//! after a partition, and old suspicions that met would fail healthy primaries.
 
 use tracing::{debug, info, warn};
 
@@ -17,6 +20,8 @@ const FAIL_DURATION: u64 = 2;
 /// A primary that was in a minority serves again after the node timeout, within these bounds. Meanwhile it learns whether it has been replaced.
 const MIN_REJOIN_MS: u64 = 500;
 const MAX_REJOIN_MS: u64 = 5000;
+/// After a minority, how long suspects have to answer on a new link.
+const GRACE_MS: u64 = 1500;
 
 /// `cluster_state`, and what it follows from.
 #[derive(Default)]
@@ -27,6 +32,13 @@ pub struct State {
     pub is_current: bool,
     is_covered: bool,
     is_in_minority: bool,
+    grace_until_ms: Option<u64>,
+}
+
+impl State {
+    pub fn trusts_suspicions(&self) -> bool {
+        !self.is_in_minority && self.grace_until_ms.is_none()
+    }
 }
 
 impl Cluster {
@@ -91,7 +103,8 @@ impl Cluster {
     fn fail_on_quorum(&mut self, key: Key) {
         let needed = self.table.quorum() - usize::from(self.myself().is_voter());
         let node = &self.table[key];
-        if node.health == Health::Suspected && node.reports.len() >= needed && self.count_reports(key) >= needed {
+        let is_suspected = node.health == Health::Suspected && self.state.trusts_suspicions();
+        if is_suspected && node.reports.len() >= needed && self.count_reports(key) >= needed {
             info!("Marking node {} as failing (quorum reached).", self.table[key]);
             self.mark_failed(key);
             self.send(&self.table.peers(), &Body::Fail(self.table[key].id));
@@ -113,6 +126,9 @@ impl Cluster {
     pub(super) fn update_state(&mut self) {
         if !self.state.is_current {
             self.assess();
+        }
+        if self.state.grace_until_ms.is_some_and(|until_ms| self.clock.is_due(until_ms)) {
+            self.end_grace();
         }
         let State { is_covered, is_in_minority, serves_from_ms, .. } = self.state;
         let is_ok = is_covered
@@ -138,12 +154,30 @@ impl Cluster {
             [table.failed(), table.suspected()].map(|nodes| nodes.iter().filter(|key| table[**key].is_voter()).count());
         let voters = table.voters().len();
         let is_in_minority = voters > 0 && voters - failed - suspected < table.quorum();
-        if self.state.is_in_minority && !is_in_minority {
-            self.state.serves_from_ms = self.now() + self.node_timeout().clamp(MIN_REJOIN_MS, MAX_REJOIN_MS);
-        }
+
         let is_complete = table.assigned_slots() == usize::from(SLOTS) && failed == 0;
+        let has_rejoined = self.state.is_in_minority && !is_in_minority;
         self.state.is_covered = is_complete || (voters > 0 && !self.config.cluster_require_full_coverage);
         self.state.is_in_minority = is_in_minority;
         self.state.is_current = true;
+        if has_rejoined {
+            self.rejoin();
+        }
+    }
+
+    fn rejoin(&mut self) {
+        self.state.serves_from_ms = self.now() + self.node_timeout().clamp(MIN_REJOIN_MS, MAX_REJOIN_MS);
+        self.state.grace_until_ms = Some(self.now() + GRACE_MS);
+        for key in self.table.suspected().clone() {
+            self.table[key].reports.clear();
+            self.redial(key);
+        }
+    }
+
+    fn end_grace(&mut self) {
+        self.state.grace_until_ms = None;
+        self.table.suspected().clone().into_iter().for_each(|key| self.suspect(key));
+        // A verdict may let an election begin.
+        self.clock.wake_ms = self.now();
     }
 }

@@ -115,7 +115,7 @@ impl Cluster {
             self.bus.full_gossip_ms = self.now() + FULL_GOSSIP_MS_PER_NODE * self.table.len() as u64;
             return self.pong(id, self.table.peers());
         }
-        let questions = heartbeat.gossip.iter().filter(|entry| entry.is_unreachable());
+        let questions = heartbeat.gossip.iter().filter(|entry| entry.is_unreachable() || entry.pong_received_s == 0);
         self.pong(id, questions.filter_map(|entry| self.table.find(&entry.id)).collect());
     }
 
@@ -170,10 +170,13 @@ impl Cluster {
         about.dedup();
         about.retain(|key| *key != MYSELF && Some(*key) != peer);
         let nodes = about.into_iter().filter_map(|key| self.table.get(key)).filter(|node| node.role != Role::Handshake);
+        // Basalt is still asked for the addresses of suspects that are not reported. Redis would take such an entry for a confirmed address.
+        let hidden_flags = if self.state.trusts_suspicions() { 0 } else { flag::PFAIL };
+        let nodes = nodes.filter(|node| is_basalt || node.flags() & hidden_flags == 0);
         let ttl_s = |until_ms: u64| until_ms.saturating_sub(self.now()) / 1000;
         let is_my_replica = peer.is_some_and(|key| self.table[key].primary() == Some(MYSELF));
         let heartbeat = Heartbeat {
-            gossip: nodes.map(gossip_about).collect(),
+            gossip: nodes.map(|node| gossip_about(node, hidden_flags)).collect(),
             profile: self.myself().profile().clone(),
             shard: Some(self.myself().shard),
             forgotten: self
@@ -192,13 +195,13 @@ fn some_of(nodes: &BTreeSet<Key>, start: Key) -> impl Iterator<Item = Key> {
     nodes.range(start..).chain(nodes.range(..start)).take(MAX_QUESTIONS).copied()
 }
 
-fn gossip_about(node: &Node) -> Gossip {
+fn gossip_about(node: &Node, hidden_flags: u16) -> Gossip {
     Gossip {
         id: node.id,
         ping_sent_s: (node.ping_sent_ms.unwrap_or(0) / 1000) as u32,
         // 0 tells Basalt nodes that the address is not confirmed.
         pong_received_s: if node.is_linked() { (node.pong_received_ms / 1000) as u32 } else { 0 },
         address: node.address.clone(),
-        flags: node.flags(),
+        flags: node.flags() & !hidden_flags,
     }
 }

@@ -104,6 +104,17 @@ fn a_minority_stops_serving_and_elects_nobody() {
 }
 
 #[test]
+fn the_end_of_a_partition_without_a_majority_causes_no_failover() {
+    for seed in 0..10 {
+        let mut world = cluster(seed, 6, 3);
+        world.rearrange(|index, host| host.side = (index + index / 3) % 3);
+        world.run(2 * TIMEOUT_MS + 150 * seed);
+        super::recover(&mut world);
+        assert!(world.running().all(|machine| machine.current_epoch == 3), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_primary_leaves_when_its_replica_has_everything() {
     let mut world = cluster(1, 6, 3);
     world.set_offset(0, 50);
