@@ -18,6 +18,7 @@ mod handover;
 mod interface;
 mod limits;
 mod membership;
+pub mod migration;
 mod node;
 mod nodes_conf;
 mod ownership;

@@ -251,8 +251,10 @@ pub enum Server {
     Save,
     Sentinel,
     Shutdown,
+    SlotMigration,
     SlowLog,
     Time,
+    TrimSlots,
     Wait,
     WaitAof,
 }

@@ -470,6 +470,12 @@ directives! {
     /// Milliseconds after which a manual failover is given up.
     cluster_manual_failover_timeout: u64 =
         ("cluster-manual-failover-timeout", [], POSITIVE_INT, "5000", Runtime, Cluster),
+    /// How many ended slot migrations CLUSTER GETSLOTMIGRATIONS and CLUSTER MIGRATION STATUS list.
+    cluster_slot_migration_log_max_len: u32 =
+        ("cluster-slot-migration-log-max-len", ["cluster-slot-migration-max-archived-tasks"], INT, "1000", Runtime, Cluster),
+    /// Bytes that may still wait to be sent when a slot migration pauses writes for its hand-over; -1 for any number.
+    slot_migration_max_failover_repl_bytes: i64 =
+        ("slot-migration-max-failover-repl-bytes", [], Kind::Number { min: -1, max: i64::MAX }, "0", Runtime, Cluster),
     /// Whether a primary hands its slots to a replica before SIGTERM ends it.
     cluster_failover_on_sigterm: bool = ("cluster-failover-on-sigterm", [], Kind::YesNo, "yes", Runtime, Cluster),
     /// Seconds for which a node stays forgotten after CLUSTER FORGET.

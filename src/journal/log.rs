@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::resp::{Args, write_command};
 
 /// The writes of one tick of one core.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LogBatch {
     /// Its place in the one order of all cores' batches; the first is 0.
     pub number: u64,

@@ -23,6 +23,7 @@ mod directory;
 mod entry;
 mod eviction;
 mod expiry;
+mod export;
 mod field_expiry;
 mod hash;
 mod loading;

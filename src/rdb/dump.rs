@@ -3,7 +3,7 @@
 use super::reader::VALKEY_VERSION;
 use super::{Compression, MAX_READ_VERSION, WRITE_VERSION, crc, decode_value, value};
 use crate::types::Encodings;
-use crate::types::value::Value;
+use crate::types::value::{Value, ValueRef};
 
 const VERSION_BYTES: usize = 2;
 const CRC_BYTES: usize = 8;
@@ -36,7 +36,11 @@ impl std::error::Error for RestoreError {}
 
 /// The payload of `value`, as DUMP replies it.
 pub fn dump(value: &Value, compression: Compression) -> Vec<u8> {
-    let value = value.as_ref();
+    dump_ref(value.as_ref(), compression)
+}
+
+/// The same of a value where it is stored.
+pub fn dump_ref(value: ValueRef<'_>, compression: Compression) -> Vec<u8> {
     let mut payload = vec![value::type_of(value)];
     value::write(&mut payload, value, compression);
     seal(&mut payload, WRITE_VERSION);

@@ -18,6 +18,8 @@ use super::string::{self, Text};
 use super::{Error, MAX_READ_VERSION, Reason, take, take_array};
 
 pub(super) const SLOT_INFO: u8 = FIRST_OPCODE;
+/// Only in Valkey's files.
+const SLOT_IMPORT: u8 = 0xf3;
 pub const FUNCTION: u8 = 0xf5;
 const OLD_FUNCTION: u8 = 0xf6;
 const MODULE_DATA: u8 = 0xf7;
@@ -58,6 +60,8 @@ pub enum Item<'a> {
     Resize { keys: u64, expires: u64 },
     /// The same of a slot.
     SlotInfo { slot: u64, keys: u64, expires: u64 },
+    /// Valkey was importing slots when it wrote this.
+    SlotImport,
     /// A library of functions.
     FunctionLibrary { code: Text<'a> },
     /// A key, and how many bytes of the stream are before it.
@@ -259,6 +263,9 @@ impl Progress {
     #[inline]
     fn parse<'a>(&self, input: &mut &'a [u8], max: u64) -> Result<Item<'a>, Reason> {
         match self.state {
+            State::Body { version: VALKEY_VERSION } if input.first() == Some(&SLOT_IMPORT) => {
+                parse_other(input, VALKEY_VERSION, max)
+            }
             // Only frames have parts.
             State::Body { .. } if input.first() == Some(&PART) => take_array::<1>(input).and(Err(Reason::Type(PART))),
             State::Body { .. } if input.first().is_some_and(|&byte| Record::begins_with(byte)) => {
@@ -348,6 +355,14 @@ fn parse_other<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Result<Item<
             keys: length::read_plain(input)?,
             expires: length::read_plain(input)?,
         },
+        SLOT_IMPORT => {
+            // The job's name, then the first and last slot of each range.
+            string::skip(input, max)?;
+            for _ in 0..length::read_plain(input)?.saturating_mul(2) {
+                length::read_plain(input)?;
+            }
+            Item::SlotImport
+        }
         FUNCTION => Item::FunctionLibrary { code: string::read_text(input, max)? },
         END => {
             if version >= CHECKSUM_SINCE {

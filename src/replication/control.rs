@@ -15,6 +15,7 @@ impl Replication {
     pub(super) fn on_control(&mut self, io: &mut ShardIo, control: Control) {
         match control {
             Control::Cluster(control) => self.on_cluster_control(io, control),
+            Control::Migration(report) => self.on_migration_report(io, report),
             Control::Status(answer) => answer.send(io, self.status()),
             Control::ResetFigures(answer) => {
                 self.reset_figures();

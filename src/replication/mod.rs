@@ -74,6 +74,7 @@ pub struct Replication {
     endings: u64,
     pub files: Files,
     cluster: Option<Box<ClusterSide>>,
+    migrations: cluster::Migrations,
     signals: Signals,
     /// There are signals to be read.
     signalled: bool,
@@ -150,6 +151,7 @@ impl Replication {
             ending: None,
             endings: 0,
             files: Files::default(),
+            migrations: Default::default(),
             cluster,
             signals,
             signalled: false,
@@ -272,6 +274,7 @@ impl Replication {
         self.tend_primary(io);
         self.tend_replica(io);
         self.tend_files(io);
+        self.tend_migrations(io);
         if let Some(cluster) = &mut self.cluster {
             cluster.tend(io);
         }
@@ -285,6 +288,7 @@ impl Replication {
             self.obey_signals(io);
         }
         self.end_cluster_tick(io);
+        self.drive_migrations(io);
         self.pump_log(io);
         self.flush_primary(io);
         self.answer_late_reads(io);
@@ -298,6 +302,7 @@ impl Replication {
         if event.socket().is_some_and(|socket| self.replica.has(socket)) {
             return self.on_primary_event(io, event);
         }
+        let Some(event) = self.on_migration_event(io, event) else { return };
         let Some(event) = self.on_cluster_event(io, event) else { return };
         if let Event::Readable { token: SPOOLS } = event {
             return self.on_spools(io);
@@ -335,6 +340,7 @@ impl Replication {
             Message::Stop => self.stop = true,
             Message::Control(control) => self.on_control(io, control),
             Message::Log(batch) => self.on_log(io, batch),
+            Message::Handover(handover) if handover.imports_slots => self.accept_import(io, *handover),
             Message::Handover(handover) => self.on_handover(io, *handover),
             Message::Chunk(chunk) => self.on_chunk(io, chunk),
             Message::Replies(batch) => self.on_applied_batch(io, batch),

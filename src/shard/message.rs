@@ -151,7 +151,9 @@ pub struct Handover {
     pub connected_ms: u64,
     /// What it said with REPLCONF.
     pub capabilities: ReplicaCapabilities,
-    /// Its PSYNC or SYNC.
+    /// It is the source of a slot migration, and no replica.
+    pub imports_slots: bool,
+    /// Its PSYNC, SYNC or CLUSTER SYNCSLOTS ESTABLISH.
     pub request: OwnedArgs,
     /// What it sent behind that.
     pub rest: Vec<u8>,

@@ -46,6 +46,7 @@ use slab::Slab;
 pub use call::Route;
 pub use clients::listeners;
 pub use clients::pauses::{Hold, Pause};
+pub use cluster::migration;
 pub use data::{loading, snapshot};
 pub use message::{Arrival, Handover, Message, Notice};
 pub use replication::{barrier, control, orders, role};

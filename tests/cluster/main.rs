@@ -4,6 +4,7 @@
 mod common;
 
 mod failover;
+mod migration;
 mod node;
 mod slot_commands;
 mod support;

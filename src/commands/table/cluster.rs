@@ -13,6 +13,11 @@ const fn change(name: &'static str, arity: i16) -> Command {
     admin(name, arity).flags(Flags::NO_ASYNC_LOADING)
 }
 
+const fn migration(name: &'static str, arity: i16) -> Command {
+    Command::new(name, arity, Group::Cluster, Handler::Server(Server::SlotMigration))
+        .flags(Flags::STALE.or(Flags::BARRIER).or(Flags::ADMIN).or(Flags::NO_ASYNC_LOADING).or(Flags::NOSCRIPT))
+}
+
 const fn read_mode(name: &'static str) -> Command {
     Command::new(name, 1, Group::Cluster, Handler::Server(Server::Client))
         .flags(LOADING_STALE.or(Flags::FAST).or(Flags::BARRIER))
@@ -21,6 +26,7 @@ const fn read_mode(name: &'static str) -> Command {
 
 const SLOT_RANGES: &str = "start-slot end-slot [start-slot end-slot ...]";
 const BY_SLOTS: &str = "O(N) where N is the number of slots.";
+const BY_JOBS: &str = "O(N) where N is the number of migrations.";
 const BY_NODES: &str = "O(N) where N is the number of nodes.";
 
 pub const COMMANDS: &[Command] = &[
@@ -40,6 +46,11 @@ pub const COMMANDS: &[Command] = &[
             change("bumpepoch", 2)
                 .about("3.0.0", CONSTANT, "Gives this node the greatest configuration epoch.")
                 .tips(&[RANDOM]),
+            migration("cancelslotmigrations", 2).about(
+                "9.0.0",
+                BY_JOBS,
+                "Cancels the migrations of slots from this node.",
+            ),
             admin("count-failure-reports", 3)
                 .about("3.0.0", BY_NODES, "Counts the primaries that suspect a node.")
                 .syntax("node-id")
@@ -60,6 +71,9 @@ pub const COMMANDS: &[Command] = &[
                 .about("3.0.0", "O(N) where N is the number of keys asked for.", "Returns keys of a hash slot.")
                 .syntax("slot count")
                 .tips(&[RANDOM]),
+            migration("getslotmigrations", 2)
+                .about("9.0.0", BY_JOBS, "Lists running and recent slot migrations.")
+                .tips(&[RANDOM]),
             cluster("info", 2).about("3.0.0", CONSTANT, "Describes the state of the cluster.").tips(&[RANDOM]),
             cluster("keyslot", 3)
                 .about("3.0.0", "O(N) where N is the length of the key.", "Returns the hash slot of a key.")
@@ -68,6 +82,12 @@ pub const COMMANDS: &[Command] = &[
             change("meet", -4)
                 .about("3.0.0", CONSTANT, "Introduces this node to another.")
                 .syntax("ip port [cluster-bus-port]"),
+            migration("migrateslots", -4)
+                .about("9.0.0", BY_SLOTS, "Moves hash slots from this node to others, atomically.")
+                .syntax("SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id"),
+            migration("migration", -4)
+                .about("8.4.0", BY_SLOTS, "Begins, lists or cancels atomic imports of hash slots.")
+                .syntax("<IMPORT start-slot end-slot | CANCEL <ID task-id | ALL> | STATUS <ID task-id | ALL>>"),
             cluster("myid", 2).about("3.0.0", CONSTANT, "Returns the identifier of this node."),
             cluster("myshardid", 2)
                 .about("7.2.0", CONSTANT, "Returns the identifier of this node's shard.")
@@ -116,6 +136,10 @@ pub const COMMANDS: &[Command] = &[
                 .flags(Flags::LOADING)
                 .tips(&[RANDOM])
                 .deprecated("7.0.0", "`CLUSTER SHARDS`"),
+            migration("syncslots", -3)
+                .about("9.0.0", BY_SLOTS, "What two nodes say to each other during a slot migration.")
+                .syntax("step [argument [argument ...]]")
+                .flags(Flags::NO_MULTI),
             help(Group::Cluster, Handler::Server(Server::Cluster), "5.0.0"),
         ]),
     Command::new("clusterscan", -2, Group::Cluster, Handler::Server(Server::ClusterScan))
@@ -131,4 +155,13 @@ pub const COMMANDS: &[Command] = &[
         .tips(&[RANDOM, SPECIAL_REQUEST, SPECIAL_RESPONSE]),
     read_mode("readonly").about("3.0.0", CONSTANT, "Lets this connection read from a replica without a redirection."),
     read_mode("readwrite").about("3.0.0", CONSTANT, "Ends what READONLY began."),
+    Command::new("trimslots", -5, Group::Cluster, Handler::Server(Server::TrimSlots))
+        .about(
+            "8.4.0",
+            "O(N) where N is the number of keys in the slots.",
+            "Removes the keys of hash slots that this node does not serve.",
+        )
+        .syntax("RANGES numranges start-slot end-slot [start-slot end-slot ...]")
+        .flags(Flags::WRITE.or(Flags::BARRIER).or(Flags::NOSCRIPT))
+        .acl(Acl::KEYSPACE.or(Acl::DANGEROUS)),
 ];

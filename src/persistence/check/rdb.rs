@@ -69,8 +69,13 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
                 writeln!(out, "[offset {behind}] AUX FIELD {key} = '{value}'")?;
             }
             Ok(Some(Item::SelectDb(db))) => writeln!(out, "[offset {behind}] Selecting DB ID {db}")?,
-            Ok(Some(Item::Version(_) | Item::Resize { .. } | Item::SlotInfo { .. } | Item::FunctionLibrary { .. })) => {
-            }
+            Ok(Some(
+                Item::Version(_)
+                | Item::Resize { .. }
+                | Item::SlotInfo { .. }
+                | Item::SlotImport
+                | Item::FunctionLibrary { .. },
+            )) => {}
             Ok(None) => break Flaw { at: at as u64, what: "the data goes on behind its end".to_owned() },
             Err(error) => break Flaw { at: error.offset, what: error.reason.to_string() },
         }

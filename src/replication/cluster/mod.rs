@@ -7,6 +7,7 @@
 //! - the bus begins when the node's files are loaded
 
 mod bus;
+mod migration;
 mod nodes_file;
 
 use std::mem;
@@ -29,9 +30,10 @@ use crate::shard::control::{ClusterCommand, ClusterControl};
 use crate::shard::fanout::{Answer, written};
 use crate::shard::orders::Order;
 use crate::shard::{Hold, Message, ShardIo};
-use crate::slots::{CoreEndpoint, SlotMap, SlotSet};
+use crate::slots::{CoreEndpoint, SlotMap, SlotSet, Topology};
 use bus::Bus;
 pub use bus::MAX_LINKS as MAX_BUS_LINKS;
+pub use migration::Migrations;
 use nodes_file::NodesFile;
 
 /// Token of the descriptor that tells of a written `nodes.conf`.
@@ -51,6 +53,8 @@ pub struct ClusterSide {
     /// What the machine was told last.
     replication: ReplicationState,
 
+    /// What the cores were sent last.
+    topology: Arc<Topology>,
     /// Cores that have not confirmed the last topology. The next one waits for them.
     unconfirmed: usize,
     has_new_topology: bool,
@@ -97,6 +101,7 @@ impl ClusterSide {
         config.replicaof = machine.primary_address();
         config.databases = config.cluster_databases;
         let mut side = ClusterSide {
+            topology: Arc::new(machine.topology()),
             machine,
             bus,
             file,
@@ -205,6 +210,11 @@ impl ClusterSide {
         }
     }
 
+    /// The machine's present topology, if all cores go by it.
+    fn settled_topology(&self) -> Option<&Arc<Topology>> {
+        (self.loading.is_none() && self.unconfirmed == 0 && !self.has_new_topology).then_some(&self.topology)
+    }
+
     /// Takes the next step in bringing the cores up to date.
     fn update_cores(&mut self, io: &mut ShardIo, shards: usize) {
         if self.unconfirmed > 0 {
@@ -213,6 +223,7 @@ impl ClusterSide {
         if mem::take(&mut self.has_new_topology) {
             let topology = Arc::new(self.machine.topology());
             (0..shards).for_each(|shard| io.post(shard, Message::Order(Order::Topology(topology.clone()))));
+            self.topology = topology;
             self.unconfirmed = shards;
         } else if !self.is_changing_role && self.primary != self.machine.primary_address() {
             self.primary = self.machine.primary_address();
@@ -306,7 +317,11 @@ impl Replication {
         None
     }
 
-    pub(super) fn on_cluster_control(&mut self, io: &mut ShardIo, control: ClusterControl) {
+    pub(super) fn on_cluster_control(&mut self, io: &mut ShardIo, mut control: ClusterControl) {
+        if let ClusterControl::UsedSlots(slots) = &mut control {
+            // Their keys are about to be removed.
+            self.migrations.inherited.slots().for_each(|slot| slots.remove(slot));
+        }
         let Some(cluster) = self.updated_cluster() else { return error!("A core takes this for a node of a cluster.") };
         match control {
             ClusterControl::Command { command, answer } => cluster.command(&command, answer),

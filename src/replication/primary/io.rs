@@ -47,6 +47,8 @@ pub const SPOOLS: u32 = 16;
 
 /// Who is told how many replicas have what was written; `None` when the node has become one.
 pub enum Waiting {
+    /// The import of slots, by its task.
+    Migration(u64),
     /// A client that has said WAIT.
     Client(Waiter),
     /// A command that only asks.
@@ -138,7 +140,8 @@ impl Replication {
 
     /// A shard has handed over a connection that wants to be a replica.
     pub fn on_handover(&mut self, io: &mut ShardIo, handover: Handover) {
-        let Handover { connection, ends, client_id, name, user, connected_ms, capabilities, request, rest } = handover;
+        let Handover { connection, ends, client_id, name, user, connected_ms, capabilities, request, rest, .. } =
+            handover;
         if self.config.repl_disable_tcp_nodelay
             && let Err(error) = net::allow_delay(&connection)
         {
@@ -169,6 +172,7 @@ impl Replication {
 
     /// The writes of a core's tick.
     pub fn on_log(&mut self, io: &mut ShardIo, batch: Box<LogBatch>) {
+        self.migrations.on_log(&batch);
         self.tell_primary(io, Event::Log(batch));
     }
 
@@ -277,7 +281,9 @@ impl Replication {
     pub fn flush_primary(&mut self, io: &mut ShardIo) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.flush(now_ms);
-        self.shared.uncounted_bytes.store(self.primary.machine.replicas_bytes(), Ordering::Relaxed);
+        self.shared
+            .uncounted_bytes
+            .store(self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes(), Ordering::Relaxed);
         self.shared.replicas.store(self.primary.links.len(), Ordering::Relaxed);
         self.act(io);
         self.grant(io);
@@ -333,6 +339,7 @@ impl Replication {
                 Some(Waiting::Client(who)) => {
                     io.post(who.core, Message::Order(Order::WaitEnded { who, acknowledged }));
                 }
+                Some(Waiting::Migration(task)) => self.migrations.on_done(io, task),
                 Some(Waiting::Count(answer)) => answer.send(io, acknowledged),
                 Some(Waiting::Shutdown) => {
                     self.end_waited(io, acknowledged.map(|acknowledged| acknowledged.replicas));

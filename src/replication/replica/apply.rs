@@ -22,7 +22,7 @@ use crate::commands::sort::looks_elsewhere;
 use crate::commands::traits::Traits;
 use crate::commands::{Command, Flags, Handler, Server, clipped, keys};
 use crate::observe::stats::CallResult;
-use crate::resp::{Args, Proto, write_command};
+use crate::resp::{Args, OwnedArgs, Proto, write_command};
 use crate::runtime::SocketId;
 use crate::session::batch::{self, Batch, Origin};
 use crate::shard::Route;
@@ -179,6 +179,8 @@ pub struct Applier {
     spare: Vec<Box<Batch>>,
     /// What is to be posted, in this order.
     pub ready: VecDeque<Ready>,
+    /// What the stream has said of slot migrations; taken in each tick.
+    pub migration_notes: Vec<OwnedArgs>,
     /// Everything up to here was taken from the stream.
     taken: u64,
     /// Where the primary wants to know that we have got.
@@ -208,6 +210,7 @@ impl Applier {
             alone: Alone::No,
             spare: Vec::new(),
             ready: VecDeque::new(),
+            migration_notes: Vec::new(),
             taken: 0,
             ack_at: None,
             failure: None,
@@ -271,6 +274,7 @@ impl Applier {
             return Ok(Stop::Busy);
         }
         let stop = self.take_units(stream);
+        self.migration_notes.append(&mut stream.migration_notes);
         self.flush();
         stop
     }
@@ -588,13 +592,21 @@ fn belongs_to_streams(command: &Command) -> bool {
         Handler::Server(Server::Script) => matches!(command.name, "load" | "flush"),
         Handler::Server(Server::Cluster) => matches!(command.name, "setslot" | "flushslot"),
         Handler::Server(server) => {
-            matches!(server, Server::FlushAll | Server::FlushDb | Server::SwapDb | Server::Publish | Server::Spublish)
+            matches!(
+                server,
+                Server::FlushAll
+                    | Server::FlushDb
+                    | Server::SwapDb
+                    | Server::TrimSlots
+                    | Server::Publish
+                    | Server::Spublish
+            )
         }
         Handler::Container => false,
     }
 }
 
-fn origin(number: u32, database: u16) -> Origin {
+pub fn origin(number: u32, database: u16) -> Origin {
     Origin {
         socket: AUTHOR,
         sequence: number,

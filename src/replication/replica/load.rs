@@ -243,7 +243,7 @@ impl Loader {
             Item::SelectDb(database) => self.select(*database, end)?,
             Item::Aux { key, value } => self.note(key, value),
             Item::FunctionLibrary { code } => self.libraries.push(code.to_vec()),
-            Item::Version(_) | Item::Resize { .. } | Item::SlotInfo { .. } | Item::End => {}
+            Item::Version(_) | Item::Resize { .. } | Item::SlotInfo { .. } | Item::SlotImport | Item::End => {}
         }
         Ok(())
     }

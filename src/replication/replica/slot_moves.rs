@@ -10,7 +10,7 @@ use crate::slots::SlotMap;
 impl Replication {
     /// Takes nothing more from the stream; what is still under way to shards.
     pub(in crate::replication) fn rest_stream(&mut self) -> Option<Hindrance> {
-        if self.is_restoring() {
+        if self.is_restoring() || self.migrations.is_importing() {
             return Some(Hindrance::Loading);
         }
         let replica = &mut self.replica;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::persistence::{Annotation, annotations};
 use crate::resp::parser::{Limits, Parsed, Parser, ProtocolError};
-use crate::resp::{Args, Span};
+use crate::resp::{Args, OwnedArgs, Span};
 use crate::shard::limits::MAX_STRING_BYTES;
 
 /// Room for one receive.
@@ -114,6 +114,7 @@ enum Word {
     Exec,
     Discard,
     Replconf,
+    Cluster,
     Other,
 }
 
@@ -125,6 +126,7 @@ fn word(name: &[u8]) -> Word {
         4 => (b"exec", Word::Exec),
         5 => (b"multi", Word::Multi),
         6 => (b"select", Word::Select),
+        7 if name[0] | 0x20 == b'c' => (b"cluster", Word::Cluster),
         7 => (b"discard", Word::Discard),
         8 => (b"replconf", Word::Replconf),
         _ => return Word::Other,
@@ -225,6 +227,8 @@ pub struct Stream {
     noted: VecDeque<(String, u64)>,
     /// Bytes of notes within the block that is not consumed.
     block_note_bytes: usize,
+    /// Commands about slot migrations, which are no units. Whoever takes units takes these too.
+    pub migration_notes: Vec<OwnedArgs>,
 }
 
 impl Stream {
@@ -253,6 +257,7 @@ impl Stream {
             has_notes: false,
             noted: VecDeque::new(),
             block_note_bytes: 0,
+            migration_notes: Vec::new(),
         }
     }
 
@@ -552,6 +557,10 @@ impl Stream {
                 self.queue.open = false;
                 Some(if word == Word::Exec { Found::Block } else { Found::Nothing })
             }
+            Word::Ping | Word::Cluster if crate::cluster::migration::is_note(&args) => {
+                self.migration_notes.push(args.to_owned());
+                (!in_block).then_some(Found::Nothing)
+            }
             Word::Select | Word::Ping if in_block => None,
             _ if in_block => {
                 let in_place = self.buf[command] == b'*';
@@ -563,7 +572,7 @@ impl Stream {
                 let asks = args.len() > 1 && args.is(1, "getack");
                 Some(if asks { Found::GetAck } else { Found::Nothing })
             }
-            Word::Multi | Word::Exec | Word::Discard | Word::Other => Some(Found::Command),
+            Word::Multi | Word::Exec | Word::Discard | Word::Cluster | Word::Other => Some(Found::Command),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Connections that leave this core for the replication executor, as they want to be replicas.
+//! Connections that leave this core for the replication executor, as they want to be replicas or bring migrating slots.
 //!
 //! A connection goes when nothing of it is on its way: all it was answered has left, and its receive has ended. What it sent behind its PSYNC goes
 //! along.
@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::commands::replication::ReplicaCapabilities;
+use crate::commands::{Handler, Server};
 use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, Kept, PauseReason};
@@ -30,7 +31,9 @@ impl Shard {
         let Connection { mut input, client } = *connection;
         let (Some(leaves), Some(connection)) = (client.leaves, io.detach(socket)) else { return };
         let (request, capabilities) = *leaves;
+        let handler = self.commands.lookup(&request.args()).map(|id| self.commands.get(id).handler);
         let handover = Handover {
+            imports_slots: matches!(handler, Some(Handler::Server(Server::SlotMigration))),
             connection,
             ends: client.about.ends,
             client_id: client.id,

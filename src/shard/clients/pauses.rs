@@ -20,6 +20,8 @@ pub enum Hold {
     Shutdown,
     /// DEBUG RELOAD.
     Reload,
+    /// The hand-over of migrated slots.
+    Migration,
 }
 
 /// What holds clients of this core up, and whom.
@@ -27,7 +29,7 @@ pub enum Hold {
 pub struct Pauses {
     by_client: Option<Pause>,
     /// By [`Hold`]: writes are held up for that, as by CLIENT PAUSE WRITE.
-    by_node: [bool; 3],
+    by_node: [bool; 4],
     /// CLIENT PAUSE commands that wait for running scripts. Writes are held up meanwhile, so that no new ones begin.
     pending: usize,
     waiting: Vec<SocketId>,
@@ -41,6 +43,12 @@ impl Pauses {
 
     pub fn is_held_for(&self, why: Hold) -> bool {
         self.by_node[why as usize]
+    }
+
+    /// Whether writes are held up for any other reason.
+    pub fn is_paused_beside(&self, why: Hold) -> bool {
+        let is_held = self.by_node.iter().enumerate().any(|(other, holds)| *holds && other != why as usize);
+        is_held || self.by_client.is_some() || self.pending > 0
     }
 
     /// Lets a client wait until no pause is in force.

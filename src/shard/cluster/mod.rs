@@ -8,6 +8,7 @@
 //! Knows the cluster only as a [`Topology`]. Cores take a new one without a barrier: a command has one slot, and the core that runs it decides.
 
 mod checks;
+pub mod migration;
 mod pubsub;
 mod removal;
 mod route;

@@ -84,9 +84,16 @@ pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
     if args.len() > 4 || args.len() == 4 && !args.is(3, "sync") && !args.is(3, "async") {
         return Err(Error::Syntax);
     }
+    flush(&call, slot).await
+}
+
+pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
     let (owner, author) = (call.slots().core_of(slot), (call.here(|shard, _| shard.id), call.socket));
     let step = move |shard: &mut Shard, io: &mut ShardIo| {
+        if shard.data.importing.contains(slot) {
+            shard.fail_imports(io);
+        }
         let keys = shard.remove_from_slot(slot, REMOVED_A_STEP);
         for (db, key) in &keys {
             shard.data.view(*db, shard.now_ms, false).event(key, EventClass::Generic, "del");
@@ -96,7 +103,7 @@ pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
     };
     let outcome = loop {
         let Some(keys) = call.on(owner, step).await else { break Err(SHUTTING_DOWN) };
-        call.here(|shard, _| shard.log_for_call(&call, |shard| shard.log_deletions(&keys)));
+        call.here(|shard, _| shard.log_for_call(call, |shard| shard.log_deletions(&keys)));
         if keys.len() < REMOVED_A_STEP {
             break call.ok();
         }

@@ -179,7 +179,8 @@ impl Shard {
         let mut evicted = 0;
         while evicted < enough && self.above_limit() {
             let locks = self.transactions.locks();
-            let may_go = |hash| locks.is_free(lock_key(hash), Mode::Exclusive);
+            let may_go =
+                |hash| locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);
             if self.data.keyspace.evict_one(&self.data.policy, self.now_ms, may_go).is_none() {
                 break;
             }

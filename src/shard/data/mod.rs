@@ -16,6 +16,7 @@ use tracing::error;
 
 use super::call::{Call, Route};
 use super::limits::MAX_STRING_BYTES;
+use super::migration::Importing;
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
 use crate::commands::{Ctx, Error, Outcome};
@@ -31,6 +32,10 @@ pub struct Data {
     /// Entries of other cores, while commands run here that name them.
     borrowed: Option<Box<Keyspace>>,
     pub log: Log,
+    /// Whom the log is on for: replicas and files, and slots on their way to another node.
+    logs_for_stream: bool,
+    logs_for_export: bool,
+    pub importing: Importing,
     /// Changes to the data, as INFO's `rdb_changes_since_last_save`.
     pub changes: u64,
     /// What the running command tells replicas in place of itself.
@@ -63,6 +68,9 @@ impl Data {
             keyspace: Keyspace::new(slots, config.databases as usize, seed),
             borrowed: None,
             log: Log::default(),
+            logs_for_stream: false,
+            logs_for_export: false,
+            importing: Importing::default(),
             changes: 0,
             in_script: false,
             is_unlogged: false,

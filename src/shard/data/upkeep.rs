@@ -120,6 +120,7 @@ impl Shard {
         self.find_hung_up(io);
         self.tend_tracking();
         self.check_tls_files();
+        self.note_importing();
         self.scripts.tend();
         self.migrate_pool.tend(io);
         self.set_timer();
@@ -177,8 +178,9 @@ impl Shard {
         }
         // As any reader that meets them: beside others that read, but not where somebody may have written.
         let locks = self.transactions.locks();
-        let progress =
-            self.data.keyspace.expire_some(now_ms, entries, |hash| locks.is_free(lock_key(hash), Mode::Shared));
+        let progress = self.data.keyspace.expire_some(now_ms, entries, |hash| {
+            locks.is_free(lock_key(hash), Mode::Shared) && !self.data.importing.contains(hash.slot)
+        });
         if !self.data.keyspace.changes.is_empty() {
             // Not left to the next command, which is not the author of this.
             self.process_key_changes(io, None);

@@ -45,8 +45,16 @@ impl Data {
         !self.log.is_on() || !(self.log.is_waiting() || has_removals)
     }
 
-    /// Turns the log on or off.
+    /// Says whether a slot migration needs the log.
+    pub fn log_for_export(&mut self, on: bool) {
+        self.logs_for_export = on;
+        self.turn_log(self.logs_for_stream);
+    }
+
+    /// Says whether replicas or files need the log.
     pub fn turn_log(&mut self, on: bool) {
+        self.logs_for_stream = on;
+        let on = on || self.logs_for_export;
         self.log.turn(on);
         self.keyspace.log_removals(on);
     }

@@ -31,6 +31,8 @@ pub enum BarrierWork {
         figures: Arc<CutFigures>,
     },
     TurnLogOff,
+    /// Whether a slot migration needs the log.
+    LogForExport(bool),
     /// Clients that write wait, or no longer.
     HoldWrites {
         why: Hold,

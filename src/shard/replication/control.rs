@@ -96,6 +96,8 @@ pub enum ClusterControl {
 pub enum Control {
     /// Only in cluster mode.
     Cluster(ClusterControl),
+    /// What concerns atomic slot migration.
+    Migration(crate::shard::migration::Report),
     /// What INFO and others tell of replication.
     Status(Answer<Status>),
     /// CONFIG RESETSTAT.

@@ -11,6 +11,7 @@ use crate::pubsub::Kind;
 use crate::shard::barrier::BarrierWork;
 use crate::shard::control::{Acknowledged, ClusterControl, Control};
 use crate::shard::loading::Parcel;
+use crate::shard::migration::MigrationOrder;
 use crate::shard::{Hold, Shard, ShardIo};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
@@ -38,6 +39,8 @@ pub enum Order {
 
     /// In which slots does this core have keys?
     FindUsedSlots,
+    /// Work for an atomic slot migration.
+    Migration(MigrationOrder),
     /// The cluster has changed.
     Topology(Arc<Topology>),
     /// To every shard, behind the topology without them: the keys of these slots are to be removed.
@@ -113,6 +116,7 @@ impl Shard {
                 let used = self.data.keyspace.slots().filter(|slot| self.data.keyspace.has_keys_in(*slot)).collect();
                 self.tell_replication(io, Control::Cluster(ClusterControl::UsedSlots(used)));
             }
+            Order::Migration(order) => self.on_migration_order(order),
             Order::Topology(topology) => {
                 self.take_topology(io, topology);
                 self.tell_replication(io, Control::Cluster(ClusterControl::TopologyTaken));
@@ -145,6 +149,7 @@ impl Shard {
                 figures.libraries.get_or_init(|| self.shared.library_codes());
                 self.begin_snapshot(id, format);
             }
+            BarrierWork::LogForExport(on) => self.data.log_for_export(on && !self.role().is_replica()),
             BarrierWork::TurnLogOff => self.data.turn_log(false),
             BarrierWork::HoldWrites { why, hold } => self.hold_writes(why, hold),
             BarrierWork::BeginLoading { id, mode, flushes } => self.begin_loading(io, id, mode, flushes),

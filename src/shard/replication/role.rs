@@ -58,6 +58,7 @@ impl Shard {
         if !self.replication.role.is_replica() {
             self.unblock_all(io);
         }
+        self.data.log_for_export(false);
         self.data.turn_log(false);
         self.set_role(Role::Replica { link_up: false });
     }

@@ -50,6 +50,7 @@ pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
         (b"drop-cluster-packet-filter", 3) => ask_machine(&call, "drop-cluster-packet-filter").await,
         (b"close-cluster-link-on-packet-drop", 3) => ask_machine(&call, "close-cluster-link-on-packet-drop").await,
         (b"clusterlink", 5) => ask_machine(&call, "clusterlink").await,
+        (b"slotmigration", 4) => crate::shard::migration::command(call.clone(), "slotmigration").await,
         (b"error", 3) => Err(Error::with(args.get(2))),
         (b"log", 3) => {
             tracing::warn!("DEBUG LOG: {}", String::from_utf8_lossy(args.get(2)));
@@ -93,6 +94,8 @@ const HELP: &[&str] = &[
     "    Let scripts call DEBUG PROTOCOL and SLEEP.",
     "SLEEP <seconds>",
     "    Stop every core for so long; decimals allowed.",
+    "SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>",
+    "    Keep slot migrations from their last steps, on the source or on the target.",
     "HELP",
     "    Print this help.",
 ];

@@ -24,7 +24,7 @@ const FLUSH_POLL: Duration = Duration::from_millis(1);
 pub async fn dbsize(call: Rc<Call>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
-    let sizes = call.on_all(move |shard, _| shard.data.keyspace.len(database)).await;
+    let sizes = call.on_all(move |shard, _| shard.visible_keys(database)).await;
     call.unlock(lock);
     written(call.proto, |writer| {
         writer.int(sizes.iter().sum::<usize>() as i64);
@@ -70,6 +70,7 @@ async fn flush(call: &Call, databases: Range<usize>, freeing: Freeing) -> Result
     let id = call.here(|shard, _| shard.begin_flush());
     call.on_all(move |shard, io| {
         shard.flush(databases.clone());
+        shard.fail_imports(io);
         shard.tell_flush(io, id);
     })
     .await;
@@ -111,7 +112,10 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
                 let now_ms = shard.now();
                 let next =
                     shard.data.keyspace.scan(database, cursor, usize::MAX, now_ms, |Met { key, is_due, .. }| {
-                        if !is_due && (pattern == b"*" || glob::matches(&pattern, key, glob::Case::Sensitive)) {
+                        if !is_due
+                            && !shard.data.importing.hides(key)
+                            && (pattern == b"*" || glob::matches(&pattern, key, glob::Case::Sensitive))
+                        {
                             found.push(key.to_vec());
                         }
                     });
@@ -135,7 +139,7 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
 pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
-    let sizes = call.on_all(move |shard, _| shard.data.keyspace.len(database)).await;
+    let sizes = call.on_all(move |shard, _| shard.visible_keys(database)).await;
     let total: usize = sizes.iter().sum();
     let mut key = None;
     if total > 0 {
@@ -147,10 +151,7 @@ pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
         }
         // The chosen part may hold nothing but expired keys; then any other will do.
         for shard in (0..sizes.len()).map(|i| (chosen + i) % sizes.len()) {
-            let found = call.on(shard, move |shard, _| {
-                let now_ms = shard.now();
-                shard.data.keyspace.random_key(database, now_ms).map(<[u8]>::to_vec)
-            });
+            let found = call.on(shard, move |shard, _| shard.random_visible_key(database));
             key = found.await.flatten();
             if key.is_some() {
                 break;
@@ -271,7 +272,7 @@ impl Shard {
         let (mut keys, mut due, mut passed) = (Vec::new(), Vec::new(), 0);
         let next = self.data.keyspace.scan(database, cursor, count, self.now_ms, |met| {
             passed += 1;
-            if options.wants(&met) {
+            if options.wants(&met) && !self.data.importing.hides(met.key) {
                 if met.is_due { &mut due } else { &mut keys }.push(met.key.to_vec());
             }
         });

@@ -141,6 +141,8 @@ impl Shard {
             Server::Scan => self.start_call(client, id, args, keys::scan),
             Server::Cluster => self.start_call(client, id, args, move |call| cluster::cluster(call, id)),
             Server::ClusterScan => self.start_call(client, id, args, move |call| cluster_scan::cluster_scan(call, id)),
+            Server::SlotMigration => self.migration_command(client, id, args),
+            Server::TrimSlots => self.start_call(client, id, args, super::migration::trim_slots),
             Server::Config => self.start_call(client, id, args, move |call| config::config(call, id)),
             Server::Debug => self.start_call(client, id, args, debug::debug),
             Server::Info => self.start_call(client, id, args, info::info),

@@ -44,7 +44,7 @@ pub enum Work {
 }
 
 /// What a task does on a core when it has a lock there, or was refused it.
-pub type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo, Outcome) + Send>;
+pub type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo, Outcome)>;
 
 /// What a transaction that does not wait ends with. No client gets to see it.
 const KEY_IS_LOCKED: Error = Error::text("TRYAGAIN a key is locked");

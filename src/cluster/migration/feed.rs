@@ -1,0 +1,379 @@
+//! What the source sends: the keys of the slots in parts, merged with the journal.
+//!
+//! The target shows nothing before the hand-over, so the snapshot need not be of one moment. A cursor passes over the keys in the order of their
+//! positions, and each part has its place in the journal. A key behind the cursor is *synced*: writes to it are forwarded. Writes to other keys are
+//! dropped, as a later part has their effect. So nothing piles up during the snapshot, and it runs beside those for replicas and files.
+//!
+//! A part ends within a slot only if the slot is large. A command may then name keys of both kinds. It is dropped, and its synced keys become *stale*:
+//! they are sent again when the cursor has left their slot. If writers make keys stale as fast as that, they are paused until it is done.
+//!
+//! Invariants
+//! - once the target has run the output, each synced key is there as it is here at the same place in the journal
+//! - one part is asked for at a time, and only while less than [`WINDOW_BYTES`] wait to be sent; the journal is held back until its place is known
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::FLUSHED;
+use super::values::{Frozen, write_key};
+use crate::commands::lookup::Commands;
+use crate::commands::{Flags, Handler, Server, keys};
+use crate::journal::log::LogBatch;
+use crate::keyspace::{Hasher, Keyspace, first_position, slot_at};
+use crate::resp::parser::{Limits, MAX_BULK_BYTES, Parsed, Parser};
+use crate::resp::{Args, write_command};
+use crate::slots::{SLOTS, SlotSet, slot_of};
+use crate::types::numbers::parse_u64;
+use crate::types::value::ValueRef;
+
+/// Unsent output from which on the snapshot waits for the target.
+const WINDOW_BYTES: usize = 512 << 10;
+/// A part ends with the slot in which it reaches this size: a fraction of a millisecond for its core.
+const PART_BYTES: usize = 64 << 10;
+/// At this size it ends within the slot.
+const MAX_PART_BYTES: usize = 4 * PART_BYTES;
+/// Stale keys that are asked for at once.
+const REPAIR_KEYS: usize = 1024;
+/// Rounds that may fail to reduce the stale keys before writers are paused.
+const FUTILE_REPAIRS: u32 = 4;
+
+type Key = Box<[u8]>;
+
+/// What a core is asked for.
+pub enum Wanted {
+    /// The keys from a position on, no further than `last_slot`.
+    Range {
+        from: u64,
+        last_slot: u16,
+    },
+    Stale {
+        slot: u16,
+        keys: Vec<Key>,
+    },
+}
+
+impl Wanted {
+    pub fn slot(&self) -> u16 {
+        match self {
+            Wanted::Range { from, .. } => slot_at(*from),
+            Wanted::Stale { slot, .. } => *slot,
+        }
+    }
+}
+
+enum Covered {
+    /// Up to this position, itself included.
+    Through(u64),
+    Stale(Vec<Key>),
+}
+
+/// Some keys in all databases, as they are before the journal's batch `number`.
+pub struct Part {
+    number: u64,
+    hasher: Hasher,
+    covered: Covered,
+    contents: Contents,
+}
+
+#[derive(Default)]
+struct Contents {
+    commands: LogBatch,
+    large: Vec<Frozen>,
+}
+
+impl Contents {
+    fn add(&mut self, db: usize, key: &[u8], value: ValueRef<'_>, expire_at_ms: Option<u64>) {
+        self.large.extend(write_key(&mut self.commands, db, key, value, expire_at_ms));
+    }
+
+    fn weight(&self) -> usize {
+        self.commands.bytes.len() + self.large.len() * PART_BYTES
+    }
+}
+
+impl Part {
+    /// The keyspace has the wanted slot, and none of its keys is checked out for writing.
+    pub fn read(keyspace: &Keyspace, wanted: Wanted, number: u64) -> Part {
+        let mut contents = Contents::default();
+        let covered = match wanted {
+            Wanted::Range { from, last_slot } => {
+                let mut previous = from;
+                Covered::Through(keyspace.export_range(from, last_slot, |position, db, key, value, expire_at_ms| {
+                    let slot = slot_at(position);
+                    if slot != slot_at(previous) && contents.weight() >= PART_BYTES {
+                        return ControlFlow::Break(first_position(slot) - 1);
+                    }
+                    if position != previous && contents.weight() >= MAX_PART_BYTES {
+                        return ControlFlow::Break(previous);
+                    }
+                    previous = position;
+                    contents.add(db, key, value, expire_at_ms);
+                    ControlFlow::Continue(())
+                }))
+            }
+            Wanted::Stale { mut keys, .. } => {
+                keys.retain(|key| {
+                    let fits = contents.weight() < MAX_PART_BYTES;
+                    if fits {
+                        keyspace.export_key(key, |db, value, expire_at_ms| contents.add(db, key, value, expire_at_ms));
+                    }
+                    fits
+                });
+                Covered::Stale(keys)
+            }
+        };
+        Part { number, hasher: keyspace.hasher().clone(), covered, contents }
+    }
+}
+
+enum Reading {
+    Idle,
+    Asked,
+    /// It waits for the batches before it.
+    Arrived(Box<Part>),
+    /// The rest of a part.
+    Large(Vec<Frozen>),
+}
+
+pub struct Feed {
+    slots: SlotSet,
+    commands: Arc<Commands>,
+    /// The cores' hasher, known from the first part on.
+    hasher: Option<Hasher>,
+    /// The first position that was not sent; `None` at the end.
+    cursor: Option<u64>,
+    reading: Reading,
+    stale: BTreeSet<(u16, Key)>,
+    /// The fewest stale keys since repairs began, and the rounds that have not lowered that.
+    fewest_stale: usize,
+    futile_repairs: u32,
+    /// Batches from `next_number` on.
+    journal: BTreeMap<u64, LogBatch>,
+    next_number: u64,
+    /// Of `journal` and `stale`.
+    held_bytes: usize,
+    largest_part_bytes: usize,
+    selected: Option<u16>,
+    /// The databases in which the target may have keys.
+    used: BTreeSet<u16>,
+}
+
+impl Feed {
+    /// It has to be given every batch of the journal from `next_number` on.
+    pub fn new(slots: SlotSet, commands: Arc<Commands>, next_number: u64) -> Feed {
+        let cursor = slots.iter().next().map(first_position);
+        Feed {
+            slots,
+            commands,
+            hasher: None,
+            cursor,
+            reading: Reading::Idle,
+            stale: BTreeSet::new(),
+            fewest_stale: usize::MAX,
+            futile_repairs: 0,
+            journal: BTreeMap::new(),
+            next_number,
+            held_bytes: 0,
+            largest_part_bytes: 0,
+            selected: None,
+            used: BTreeSet::new(),
+        }
+    }
+
+    pub fn take_batch(&mut self, batch: &LogBatch) {
+        if batch.number >= self.next_number {
+            self.held_bytes += batch.bytes.len();
+            self.journal.insert(batch.number, batch.clone());
+        }
+    }
+
+    /// `None`: the core could not read it, and it is to be asked for again.
+    pub fn take_part(&mut self, part: Option<Box<Part>>) {
+        self.reading = part.map_or(Reading::Idle, Reading::Arrived);
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// How much of the unsent output may be the snapshot's, which does not count against the limit for writes.
+    pub fn snapshot_allowance(&self) -> usize {
+        WINDOW_BYTES + self.largest_part_bytes
+    }
+
+    /// Whether every key is synced.
+    pub fn is_synced(&self) -> bool {
+        self.cursor.is_none() && self.stale.is_empty() && matches!(self.reading, Reading::Idle)
+    }
+
+    /// Whether the output has everything that was written before that batch.
+    pub fn has_reached(&self, number: u64) -> bool {
+        self.is_synced() && self.next_number >= number
+    }
+
+    pub fn needs_pause(&self) -> bool {
+        self.futile_repairs >= FUTILE_REPAIRS
+    }
+
+    /// Appends what can be sent now to the unsent output. Returns the part to ask for, or why the migration fails.
+    pub fn produce(&mut self, out: &mut Vec<u8>) -> Result<Option<Wanted>, &'static str> {
+        loop {
+            match &mut self.reading {
+                Reading::Asked => return Ok(None),
+                Reading::Large(_) if out.len() >= WINDOW_BYTES => return Ok(None),
+                Reading::Large(values) => {
+                    let mut piece = LogBatch::default();
+                    values.pop_if(|value| !value.write_piece(&mut piece));
+                    if values.is_empty() {
+                        self.reading = Reading::Idle;
+                    }
+                    self.emit_keys(out, &piece);
+                }
+                Reading::Arrived(part) if part.number <= self.next_number => self.emit_part(out),
+                Reading::Arrived(_) | Reading::Idle => {
+                    let Some(batch) = self.journal.remove(&self.next_number) else { break };
+                    self.next_number += 1;
+                    self.held_bytes -= batch.bytes.len();
+                    self.filter(out, &batch)?;
+                }
+            }
+        }
+        if !matches!(self.reading, Reading::Idle) || out.len() >= WINDOW_BYTES {
+            return Ok(None);
+        }
+        let wanted = self.next_repair().or_else(|| self.next_range());
+        Ok(wanted.inspect(|_| self.reading = Reading::Asked))
+    }
+
+    fn next_range(&self) -> Option<Wanted> {
+        let from = self.cursor?;
+        let last_slot = (slot_at(from)..SLOTS).take_while(|slot| self.slots.contains(*slot)).last()?;
+        Some(Wanted::Range { from, last_slot })
+    }
+
+    fn next_repair(&mut self) -> Option<Wanted> {
+        let Some(slot) = self.stale.first().map(|(slot, _)| *slot).filter(|slot| self.has_passed(*slot)) else {
+            (self.fewest_stale, self.futile_repairs) = (usize::MAX, 0);
+            return None;
+        };
+        if self.stale.len() < self.fewest_stale {
+            self.fewest_stale = self.stale.len();
+        } else {
+            self.futile_repairs = self.futile_repairs.saturating_add(1);
+        }
+        tracing::debug!(
+            "Slot migration has {} stale keys to send again, after {} futile rounds",
+            self.stale.len(),
+            self.futile_repairs
+        );
+        let keys = self.stale.iter().take_while(|(of, _)| *of == slot).take(REPAIR_KEYS);
+        Some(Wanted::Stale { slot, keys: keys.map(|(_, key)| key.clone()).collect() })
+    }
+
+    fn emit_part(&mut self, out: &mut Vec<u8>) {
+        let Reading::Arrived(part) = std::mem::replace(&mut self.reading, Reading::Idle) else { return };
+        let Part { hasher, covered, contents, .. } = *part;
+        let mut removals = LogBatch::default();
+        match covered {
+            Covered::Through(last) => {
+                self.cursor = last.checked_add(1).and_then(|next| {
+                    let slot = (slot_at(next)..SLOTS).find(|slot| self.slots.contains(*slot))?;
+                    Some(next.max(first_position(slot)))
+                });
+            }
+            Covered::Stale(keys) => {
+                for db in &self.used {
+                    keys.iter().for_each(|key| removals.words((*db).into(), &[b"UNLINK", key]));
+                }
+                for key in keys {
+                    self.held_bytes -= key.len();
+                    self.stale.remove(&(slot_of(&key), key));
+                }
+            }
+        }
+        self.emit_keys(out, &removals);
+        self.emit_keys(out, &contents.commands);
+        self.hasher = Some(hasher);
+        if !contents.large.is_empty() {
+            self.reading = Reading::Large(contents.large);
+        }
+    }
+
+    fn emit_keys(&mut self, out: &mut Vec<u8>, commands: &LogBatch) {
+        self.largest_part_bytes = self.largest_part_bytes.max(commands.bytes.len());
+        commands.iter().for_each(|(db, bytes)| self.emit(out, db, bytes));
+    }
+
+    fn emit(&mut self, out: &mut Vec<u8>, db: u16, commands: &[u8]) {
+        if self.selected.replace(db) != Some(db) {
+            self.used.insert(db);
+            write_command(out, 2, [b"SELECT", db.to_string().as_bytes()].into_iter());
+        }
+        out.extend_from_slice(commands);
+    }
+
+    fn filter(&mut self, out: &mut Vec<u8>, batch: &LogBatch) -> Result<(), &'static str> {
+        let limits = Limits { max_bulk_bytes: MAX_BULK_BYTES, ..Limits::default() };
+        let mut parser = Parser::default();
+        for (db, mut rest) in batch.iter() {
+            while !rest.is_empty() {
+                let Ok(Parsed::Command { consumed }) = parser.parse(rest, &limits) else {
+                    return Err("A write is too large to be forwarded");
+                };
+                if self.forwards(&parser.args(rest))? {
+                    self.emit(out, db, &rest[..consumed]);
+                }
+                rest = &rest[consumed..];
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the target is to run a command. MULTI and EXEC are left out: nobody sees the keys there yet.
+    fn forwards(&mut self, args: &Args<'_>) -> Result<bool, &'static str> {
+        const UNKNOWN: &str = "A write cannot be forwarded, as its command is renamed or its keys are not known";
+        let command = self.commands.get(self.commands.lookup(args).ok_or(UNKNOWN)?);
+        match command.handler {
+            Handler::Data(_) => {}
+            Handler::Server(Server::FlushAll | Server::FlushDb | Server::SwapDb) => return Err(FLUSHED),
+            Handler::Server(_) | Handler::Container => return Ok(false),
+        }
+        let (mut synced_slot, mut is_mixed) = (None, false);
+        let found = keys::for_each_key(command, args, |index| match self.slot_if_synced(args.get(index)) {
+            Some(slot) => is_mixed |= *synced_slot.get_or_insert(slot) != slot,
+            None => is_mixed = true,
+        });
+        found.map_err(|_| UNKNOWN)?;
+        if synced_slot.is_none() {
+            return Ok(false);
+        }
+        if is_mixed && command.flags.has(Flags::WRITE) {
+            keys::for_each_key(command, args, |index| self.mark_stale(args.get(index))).map_err(|_| UNKNOWN)?;
+        }
+        if matches!(command.name, "move" | "copy") {
+            // Behind the keys, their only number is a database.
+            let options = args.iter_from(if command.name == "move" { 2 } else { 3 });
+            self.used.extend(options.filter_map(|word| u16::try_from(parse_u64(word)?).ok()));
+        }
+        Ok(!is_mixed)
+    }
+
+    fn mark_stale(&mut self, key: &[u8]) {
+        if let Some(slot) = self.slot_if_synced(key) {
+            self.held_bytes += key.len();
+            self.stale.insert((slot, key.into()));
+        }
+    }
+
+    fn slot_if_synced(&self, key: &[u8]) -> Option<u16> {
+        let slot = Some(slot_of(key)).filter(|slot| self.slots.contains(*slot))?;
+        let was_sent =
+            self.has_passed(slot) || self.hasher.as_ref()?.hash_in_slot(key, slot).position() < self.cursor?;
+        (was_sent && (self.stale.is_empty() || !self.stale.contains(&(slot, key.into())))).then_some(slot)
+    }
+
+    fn has_passed(&self, slot: u16) -> bool {
+        self.cursor.is_none_or(|cursor| slot < slot_at(cursor))
+    }
+}

@@ -1,0 +1,413 @@
+//! One side of one migration, as a state machine.
+//!
+//! Invariants
+//! - an export that has granted the hand-over ends only when the slots have another owner, or after it has claimed them anew
+//! - an import claims only on a grant that is fresh; one that fails removes its keys before it ends
+
+use std::collections::VecDeque;
+
+use tracing::{info, warn};
+
+use super::status::ranges_text;
+use crate::config::Config;
+use crate::resp::write_command;
+use crate::slots::{SlotSet, Topology};
+
+pub const FLUSHED: &str = "Data was flushed";
+pub const OUT_OF_MEMORY: &str = "Ran out of memory (OOM) during slot import";
+
+const ACK_INTERVAL_MS: u64 = 1000;
+/// How long the target waits for its replicas to have the snapshot, and the last writes. A slow replica does not prevent the hand-over.
+const SNAPSHOT_REPLICATION_MS: u64 = 5000;
+const FINAL_REPLICATION_MS: u64 = 200;
+/// The most that one tick counts towards giving up a grant: a process that was suspended has not listened to the bus.
+const MAX_TICK_MS: u64 = 200;
+/// How long the cluster has to be up again before a grant is given up.
+const REJOIN_MS: u64 = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Export,
+    Import,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    Success,
+    Cancelled,
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    // Of an export
+    Establishing,
+    Snapshotting,
+    Streaming,
+    WaitingToPause,
+    /// Writes are being paused, and the last ones sent.
+    Pausing,
+    Paused,
+    /// `patience_ms`: how much longer the target's claim is waited for.
+    Granted {
+        patience_ms: u64,
+    },
+    /// The source has claimed the slots anew, and waits until that is saved.
+    Reclaiming,
+
+    // Of an import
+    /// The source has been asked to begin.
+    Inviting,
+    /// Leftover keys are being removed.
+    Preparing,
+    AwaitingAck,
+    Receiving,
+    ReplicatingSnapshot,
+    AwaitingPause,
+    ReplicatingRest,
+    AwaitingGrant,
+    Claiming,
+    CleaningUp(End),
+
+    Ended(End),
+}
+
+/// The subcommands of SYNCSLOTS that an established link carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Word {
+    Ack,
+    Capa,
+    SnapshotEof,
+    RequestPause,
+    Paused,
+    RequestFailover,
+    FailoverGranted,
+}
+
+impl Word {
+    pub fn parse(text: &[u8]) -> Option<Word> {
+        use Word::*;
+        let all = [Ack, Capa, SnapshotEof, RequestPause, Paused, RequestFailover, FailoverGranted];
+        all.into_iter().find(|word| text.eq_ignore_ascii_case(word.name().as_bytes()))
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Word::Ack => "ACK",
+            Word::Capa => "CAPA",
+            Word::SnapshotEof => "SNAPSHOT-EOF",
+            Word::RequestPause => "REQUEST-PAUSE",
+            Word::Paused => "PAUSED",
+            Word::RequestFailover => "REQUEST-FAILOVER",
+            Word::FailoverGranted => "FAILOVER-GRANTED",
+        }
+    }
+
+    pub fn write(self, out: &mut Vec<u8>) {
+        write_command(out, 3, ["CLUSTER", "SYNCSLOTS", self.name()].into_iter().map(str::as_bytes));
+    }
+}
+
+pub enum Input<'a> {
+    /// ESTABLISH was accepted, by the other side or by this one.
+    Established,
+    /// `None`: a subcommand that is not known. Every command before it has been run.
+    Heard(Option<Word>),
+    LinkLost,
+    /// The work that the phase waits for is done.
+    Done,
+    Topology(&'a Topology),
+    /// Comes ten times a second.
+    Tick {
+        cluster_is_down: bool,
+    },
+    Fail(String),
+    Cancel,
+}
+
+/// What the driver is to do once. What it has to keep up follows from the phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    Say(Word),
+    /// Answer ESTABLISH.
+    Accept,
+    /// Remove the keys of those of the slots that this node does not own; then [`Input::Done`].
+    Purge,
+    /// Wait until replicas and disk have everything; then [`Input::Done`].
+    Replicate {
+        timeout_ms: u64,
+    },
+    /// Take the slots under a new epoch.
+    Claim,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    silence_ms: u64,
+    pub pause_ms: u64,
+    node_ms: u64,
+}
+
+impl Timeouts {
+    pub fn of(config: &Config) -> Timeouts {
+        Timeouts {
+            silence_ms: u64::from(config.repl_timeout) * 1000,
+            pause_ms: config.cluster_manual_failover_timeout,
+            node_ms: config.cluster_node_timeout,
+        }
+    }
+
+    /// How long after its request the target honours a grant.
+    fn grant_ms(self) -> u64 {
+        self.pause_ms.min(self.node_ms)
+    }
+}
+
+pub struct Job {
+    /// What both sides call it.
+    pub name: String,
+    /// What CLUSTER MIGRATION calls it: the name, unless the target had to answer IMPORT before the source chose one.
+    pub id: String,
+    pub direction: Direction,
+    pub slots: SlotSet,
+    pub source: String,
+    pub target: String,
+    pub timeouts: Timeouts,
+    pub steps: VecDeque<Step>,
+    /// When anything last came from the other side.
+    pub heard_ms: u64,
+    pub(super) message: String,
+    pub(super) created_ms: u64,
+    /// When the phase began.
+    pub(super) updated_ms: u64,
+    pub(super) paused_ms: Option<u64>,
+    phase: Phase,
+    acknowledged_ms: u64,
+    ticked_ms: u64,
+}
+
+impl Job {
+    /// `nodes` are the IDs of source and target.
+    pub fn new(
+        direction: Direction,
+        name: String,
+        slots: SlotSet,
+        nodes: [&str; 2],
+        timeouts: Timeouts,
+        now_ms: u64,
+    ) -> Job {
+        let [source, target] = nodes.map(str::to_owned);
+        info!("Slot migration {name} begins: slots {} from node {source} to node {target}", ranges_text(&slots));
+        Job {
+            id: name.clone(),
+            name,
+            direction,
+            slots,
+            source,
+            target,
+            timeouts,
+            steps: VecDeque::new(),
+            heard_ms: now_ms,
+            message: String::new(),
+            created_ms: now_ms,
+            updated_ms: now_ms,
+            paused_ms: None,
+            phase: match direction {
+                Direction::Export => Phase::Establishing,
+                Direction::Import => Phase::Inviting,
+            },
+            acknowledged_ms: now_ms,
+            ticked_ms: now_ms,
+        }
+    }
+
+    pub fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub fn peer_role(&self) -> &'static str {
+        if self.direction == Direction::Export { "target" } else { "source" }
+    }
+
+    pub fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Ended(_))
+    }
+
+    pub fn needs_link(&self) -> bool {
+        !matches!(self.phase, Phase::Reclaiming | Phase::CleaningUp(_) | Phase::Ended(_))
+    }
+
+    pub fn pauses_writes(&self) -> bool {
+        self.paused_ms.is_some() && !self.has_ended()
+    }
+
+    /// Whether the node may have keys of these slots that are not its own yet.
+    pub fn hides_keys(&self) -> bool {
+        self.direction == Direction::Import && self.phase != Phase::Inviting && !self.has_ended()
+    }
+
+    /// Not while a grant may be on its way: the source would be left waiting.
+    pub fn can_be_cancelled(&self) -> bool {
+        self.can_fail() && self.phase != Phase::AwaitingGrant
+    }
+
+    fn can_fail(&self) -> bool {
+        self.needs_link() && !matches!(self.phase, Phase::Granted { .. } | Phase::Claiming)
+    }
+
+    pub fn handle(&mut self, input: Input<'_>, now_ms: u64) {
+        let before = std::mem::discriminant(&self.phase);
+        match input {
+            Input::Established => self.establish(),
+            Input::Heard(Some(word)) => self.hear(word, now_ms),
+            Input::Heard(None) => self.fail("Unknown SYNCSLOTS subcommand used"),
+            Input::LinkLost => {
+                let other = self.peer_role();
+                self.fail(&format!("Connection lost to {other}. Check CLUSTER GETSLOTMIGRATIONS on the {other} node for more information."));
+            }
+            Input::Done => self.advance(now_ms),
+            Input::Topology(topology) => self.check_owners(topology),
+            Input::Tick { cluster_is_down } => self.tick(cluster_is_down, now_ms),
+            Input::Fail(message) => self.fail(&message),
+            Input::Cancel if self.can_be_cancelled() => self.end(End::Cancelled, ""),
+            Input::Cancel => {}
+        }
+        if before != std::mem::discriminant(&self.phase) {
+            self.updated_ms = now_ms;
+            self.log_end();
+        }
+    }
+
+    fn enter(&mut self, phase: Phase, step: Step) {
+        self.phase = phase;
+        self.steps.push_back(step);
+    }
+
+    fn establish(&mut self) {
+        match self.phase {
+            Phase::Establishing => self.enter(Phase::Snapshotting, Step::Say(Word::Ack)),
+            Phase::Inviting => self.enter(Phase::Preparing, Step::Purge),
+            _ => {}
+        }
+    }
+
+    fn hear(&mut self, word: Word, now_ms: u64) {
+        match (self.phase, word) {
+            (Phase::AwaitingAck, Word::Ack) => self.phase = Phase::Receiving,
+            (_, Word::Ack | Word::Capa) => {}
+            (Phase::Receiving, Word::SnapshotEof) => {
+                self.enter(Phase::ReplicatingSnapshot, Step::Replicate { timeout_ms: SNAPSHOT_REPLICATION_MS });
+            }
+            (Phase::Streaming, Word::RequestPause) => self.phase = Phase::WaitingToPause,
+            (Phase::AwaitingPause, Word::Paused) => {
+                self.enter(Phase::ReplicatingRest, Step::Replicate { timeout_ms: FINAL_REPLICATION_MS });
+            }
+            (Phase::Paused, Word::RequestFailover) => {
+                let patience_ms = self.timeouts.grant_ms().saturating_add(self.timeouts.node_ms.saturating_mul(3) / 2);
+                self.enter(Phase::Granted { patience_ms }, Step::Say(Word::FailoverGranted));
+            }
+            (Phase::AwaitingGrant, Word::FailoverGranted) => {
+                if now_ms.saturating_sub(self.updated_ms) > self.timeouts.grant_ms() {
+                    return self.fail("The failover was granted too late");
+                }
+                self.enter(Phase::Claiming, Step::Claim);
+            }
+            _ => self.fail("Unexpected state machine transition"),
+        }
+    }
+
+    fn advance(&mut self, now_ms: u64) {
+        match self.phase {
+            Phase::Snapshotting => self.enter(Phase::Streaming, Step::Say(Word::SnapshotEof)),
+            Phase::WaitingToPause => (self.phase, self.paused_ms) = (Phase::Pausing, Some(now_ms)),
+            Phase::Pausing => self.enter(Phase::Paused, Step::Say(Word::Paused)),
+            Phase::Reclaiming => {
+                self.end(End::Failed, "Unpaused before migration completed: the target did not claim the slots")
+            }
+            Phase::Preparing => self.enter(Phase::AwaitingAck, Step::Accept),
+            Phase::ReplicatingSnapshot => self.enter(Phase::AwaitingPause, Step::Say(Word::RequestPause)),
+            Phase::ReplicatingRest => self.enter(Phase::AwaitingGrant, Step::Say(Word::RequestFailover)),
+            // A claim that has taken effect has ended the job by now.
+            Phase::Claiming => self.end(End::Failed, "The slots could not be claimed"),
+            Phase::CleaningUp(end) => self.phase = Phase::Ended(end),
+            _ => {}
+        }
+    }
+
+    fn check_owners(&mut self, topology: &Topology) {
+        let owns_all = |id: &str| {
+            let node = topology.nodes.iter().position(|node| node.id == id);
+            node.is_some() && self.slots.iter().all(|slot| topology.owner(slot).map(usize::from) == node)
+        };
+        let (at_source, at_target) = (owns_all(&self.source), owns_all(&self.target));
+        let is_by_hand =
+            topology.migrating.keys().chain(topology.importing.keys()).any(|slot| self.slots.contains(*slot));
+        match (self.direction, self.phase) {
+            (_, Phase::Granted { .. } | Phase::Claiming) if at_target => self.end(End::Success, ""),
+            (_, Phase::Claiming | Phase::CleaningUp(_) | Phase::Ended(_)) => {}
+            (Direction::Export, _) if !at_source => self.end(End::Failed, "Slots are no longer owned by myself"),
+            _ if is_by_hand => self.fail("Slots are being manually migrated"),
+            _ if topology.primary.is_some() => self.fail("A failover occurred during slot import"),
+            _ if at_target => self.fail("Slots were unexpectedly assigned to myself during import"),
+            _ if !at_source => self.fail("Slots are no longer owned by source node"),
+            _ => {}
+        }
+    }
+
+    fn tick(&mut self, cluster_is_down: bool, now_ms: u64) {
+        let since = |then_ms: u64| now_ms.saturating_sub(then_ms);
+        let passed_ms = since(std::mem::replace(&mut self.ticked_ms, now_ms)).min(MAX_TICK_MS);
+        match &mut self.phase {
+            Phase::Granted { patience_ms } if cluster_is_down => {
+                *patience_ms = patience_ms.saturating_sub(passed_ms).max(REJOIN_MS)
+            }
+            Phase::Granted { patience_ms: 0 } => {
+                // The first new epoch may be the very one that the target has taken.
+                self.steps.push_back(Step::Claim);
+                self.enter(Phase::Reclaiming, Step::Claim);
+            }
+            Phase::Granted { patience_ms } => *patience_ms = patience_ms.saturating_sub(passed_ms),
+            _ if since(self.heard_ms) > self.timeouts.silence_ms => {
+                self.fail("Timed out after too long with no interaction")
+            }
+            _ if self.paused_ms.is_some_and(|at_ms| since(at_ms) > self.timeouts.pause_ms) => {
+                self.fail("Timed out before streaming completed");
+            }
+            // The source expects nothing but the reply to ESTABLISH.
+            Phase::Establishing | Phase::Inviting | Phase::Preparing | Phase::AwaitingAck => {}
+            _ => {
+                if self.needs_link() && since(self.acknowledged_ms) >= ACK_INTERVAL_MS.min(self.timeouts.silence_ms / 3)
+                {
+                    self.acknowledged_ms = now_ms;
+                    self.steps.push_back(Step::Say(Word::Ack));
+                }
+            }
+        }
+    }
+
+    fn fail(&mut self, message: &str) {
+        if self.can_fail() {
+            self.end(End::Failed, message);
+        }
+    }
+
+    fn end(&mut self, end: End, message: &str) {
+        self.message = message.to_owned();
+        self.steps.clear();
+        if self.hides_keys() && end != End::Success {
+            self.enter(Phase::CleaningUp(end), Step::Purge);
+        } else {
+            self.phase = Phase::Ended(end);
+        }
+    }
+
+    fn log_end(&self) {
+        let Phase::Ended(end) = self.phase else { return };
+        let (name, took_ms) = (&self.name, self.updated_ms.saturating_sub(self.created_ms));
+        match end {
+            End::Success => info!("Slot migration {name} completed in {took_ms} ms"),
+            End::Cancelled => info!("Slot migration {name} was cancelled"),
+            End::Failed => warn!("Slot migration {name} failed: {}", self.message),
+        }
+    }
+}

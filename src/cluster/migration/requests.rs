@@ -1,0 +1,219 @@
+//! The commands that begin a migration, parsed and checked against the topology. Error texts are those of the server that has the command.
+
+use std::ops::RangeInclusive;
+
+use crate::commands::{Error, Outcome, clipped};
+use crate::resp::{Args, write_command};
+use crate::slots::{NodeIndex, SLOTS, SlotSet, Topology};
+use crate::types::numbers::parse_i64;
+
+/// The length of a node's ID and of a job's name.
+const NAME_BYTES: usize = 40;
+
+/// Slots, and the node on the other side.
+pub struct Move {
+    pub slots: SlotSet,
+    pub peer: NodeIndex,
+}
+
+/// CLUSTER MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]
+pub fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<Vec<Move>, Error> {
+    may_begin(topology)?;
+    let (mut moves, mut named, mut at) = (Vec::new(), SlotSet::default(), 2);
+    while at < args.len() {
+        if !args.is(at, "slotsrange") {
+            return Err(Error::Syntax);
+        }
+        let Move { slots, peer: owner } = ranges_of_one_node(args, &mut at, topology)?;
+        if owner != Topology::MYSELF {
+            return Err(Error::text("ERR Slots are not served by this node."));
+        }
+        if let Some(slot) = slots.iter().find(|slot| exporting.contains(*slot)) {
+            return Err(Error::with(format!("ERR I am already migrating slot {slot}.")));
+        }
+        if slots.iter().any(|slot| named.contains(slot)) {
+            return Err(Error::text("ERR Slot ranges in migrations overlap"));
+        }
+        named.extend(slots.iter());
+        let id = args.opt(at + 1).filter(|_| args.is(at, "node")).ok_or(Error::Syntax)?;
+        match find_node(topology, id) {
+            None if id.len() != NAME_BYTES => return Err(Error::concat(&[b"ERR Invalid node name: ", clipped(id)])),
+            None => return Err(Error::concat(&[b"ERR Unknown node name: ", id])),
+            Some(Topology::MYSELF) => return Err(Error::text("ERR Target node can not be this node.")),
+            Some(peer) => moves.push(Move { slots, peer }),
+        }
+        at += 2;
+    }
+    Ok(moves)
+}
+
+/// CLUSTER SYNCSLOTS ESTABLISH SOURCE id NAME name SLOTSRANGE first last [first last ...]; returns the name too.
+pub fn establish(
+    args: &Args<'_>,
+    topology: &Topology,
+    is_importing: impl Fn(u16) -> bool,
+) -> Result<(String, Move), Error> {
+    may_begin(topology)?;
+    let (mut source, mut name, mut ranges, mut at) = (None, None, None, 3);
+    while at < args.len() {
+        if args.is(at, "slotsrange") && ranges.is_none() {
+            ranges = Some(ranges_of_one_node(args, &mut at, topology)?);
+            continue;
+        }
+        let value = args.opt(at + 1).filter(|value| value.len() == NAME_BYTES).ok_or(Error::Syntax)?;
+        if args.is(at, "source") && source.is_none() {
+            source = match find_node(topology, value) {
+                None => return Err(Error::text("ERR Target node does not know the source node")),
+                Some(Topology::MYSELF) => return Err(Error::text("ERR Source node is target node itself")),
+                found => found,
+            };
+        } else if args.is(at, "name") && name.is_none() {
+            name = Some(value.escape_ascii().to_string());
+        } else {
+            return Err(Error::Syntax);
+        }
+        at += 2;
+    }
+    let (Some(source), Some(name), Some(ranges)) = (source, name, ranges) else { return Err(Error::Syntax) };
+    if ranges.slots.iter().any(is_importing) {
+        return Err(Error::text("ERR Slot is already being imported on the target by a different migration"));
+    }
+    if ranges.peer != source {
+        return Err(Error::text("ERR Target node does not agree about current slot ownership"));
+    }
+    Ok((name, ranges))
+}
+
+/// CLUSTER MIGRATION IMPORT first last [first last ...]
+pub fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) -> Result<Move, Error> {
+    if args.len().is_multiple_of(2) {
+        return Err(Error::arity("cluster|migration"));
+    }
+    let slots = trailing_ranges(args)?;
+    if !is_primary(topology) {
+        return Err(Error::text("ERR slot migration not allowed on replica."));
+    }
+    if !topology.importing.is_empty() || !topology.migrating.is_empty() {
+        return Err(Error::text("ERR all slot states must be STABLE to start a slot migration task."));
+    }
+    if let Some(range) = slots.ranges().find(|range| range.clone().any(|slot| importing.contains(slot))) {
+        return Err(Error::with(format!(
+            "ERR overlapping import exists for slot range: {}-{}",
+            range.start(),
+            range.end()
+        )));
+    }
+    let mut source = None;
+    for slot in slots.iter() {
+        let owner = topology.owner(slot).ok_or_else(|| Error::with(format!("ERR slot has no owner: {slot}")))?;
+        if *source.get_or_insert(owner) != owner {
+            return Err(Error::text("ERR slots belong to different source nodes"));
+        }
+    }
+    let peer = source.filter(|source| *source != Topology::MYSELF);
+    Ok(Move { slots, peer: peer.ok_or(Error::text("ERR this node is already the owner of the slot range"))? })
+}
+
+/// TRIMSLOTS RANGES count first last [first last ...]
+pub fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
+    if !args.is(1, "ranges") {
+        return Err(Error::text("ERR missing ranges argument"));
+    }
+    let count = crate::commands::options::int(args.get(2))?;
+    if count.checked_mul(2) != Some(args.len() as i64 - 3) {
+        return Err(Error::text("ERR invalid number of ranges"));
+    }
+    trailing_ranges(args)
+}
+
+/// What CLUSTER MIGRATION STATUS and CANCEL apply to: `ID id`, or `ALL` as `None`.
+pub fn selection<'a>(args: &Args<'a>) -> Result<Option<&'a [u8]>, Error> {
+    match (args.len(), args.is(3, "id"), args.is(3, "all")) {
+        (5, true, _) | (4, _, true) => Ok(args.opt(4)),
+        (4 | 5, false, false) => Err(Error::text("ERR unknown argument")),
+        _ => Err(Error::arity("cluster|migration")),
+    }
+}
+
+/// Appends a command that has `SLOTSRANGE first last ...` between other words.
+pub fn write_with_ranges(out: &mut Vec<u8>, before: &[&str], slots: &SlotSet, after: &[&str]) {
+    let bounds: Vec<String> =
+        slots.ranges().flat_map(|range| [range.start().to_string(), range.end().to_string()]).collect();
+    let bounds: Vec<&str> = bounds.iter().map(String::as_str).collect();
+    let words = [before, &["SLOTSRANGE"], &bounds, after].concat();
+    write_command(out, words.len(), words.iter().map(|word| word.as_bytes()));
+}
+
+fn is_primary(topology: &Topology) -> bool {
+    topology.nodes.first().is_some_and(|myself| myself.is_primary)
+}
+
+fn may_begin(topology: &Topology) -> Outcome {
+    if !is_primary(topology) {
+        Err(Error::text("ERR Slot migration can only be used on primary nodes."))
+    } else if !topology.importing.is_empty() {
+        Err(Error::text("ERR Slots are being manually imported"))
+    } else if !topology.migrating.is_empty() {
+        Err(Error::text("ERR Slots are being manually migrated"))
+    } else {
+        Ok(())
+    }
+}
+
+fn find_node(topology: &Topology, id: &[u8]) -> Option<NodeIndex> {
+    topology.nodes.iter().position(|node| node.id.as_bytes() == id)?.try_into().ok()
+}
+
+pub(super) fn slot(word: &[u8]) -> Result<u16, Error> {
+    let number = parse_i64(word).and_then(|number| u16::try_from(number).ok());
+    number.filter(|slot| *slot < SLOTS).ok_or(Error::text("ERR Invalid or out of range slot"))
+}
+
+/// Valkey's form: the numbers behind the keyword at `at`, which is moved behind them.
+fn ranges_of_one_node(args: &Args<'_>, at: &mut usize, topology: &Topology) -> Result<Move, Error> {
+    let mut ranges: Vec<RangeInclusive<u16>> = Vec::new();
+    let mut node = None;
+    *at += 1;
+    while let Some(word) = args.opt(*at).filter(|word| parse_i64(word).is_some()) {
+        let first = slot(word)?;
+        let last = slot(args.opt(*at + 1).ok_or(Error::text("ERR No end slot for final slot range"))?)?;
+        if first > last {
+            return Err(Error::with(format!("ERR Start slot number {first} is greater than end slot number {last}.")));
+        }
+        for slot in first..=last {
+            let owner =
+                topology.owner(slot).ok_or_else(|| Error::with(format!("ERR Slot {slot} has no node served.")))?;
+            if *node.get_or_insert(owner) != owner {
+                return Err(Error::text("ERR Requested slots span multiple shards"));
+            }
+        }
+        if let Some(other) = ranges.iter().find(|other| *other.start() <= last && first <= *other.end()) {
+            let (start, end) = (other.start(), other.end());
+            return Err(Error::with(format!(
+                "ERR Slot range {first}-{last} overlaps with previous range {start}-{end}."
+            )));
+        }
+        ranges.push(first..=last);
+        *at += 2;
+    }
+    Ok(Move {
+        peer: node.ok_or(Error::text("ERR No slot ranges specified"))?,
+        slots: ranges.into_iter().flatten().collect(),
+    })
+}
+
+/// Redis's form: pairs from the fourth word to the end.
+fn trailing_ranges(args: &Args<'_>) -> Result<SlotSet, Error> {
+    let mut slots = SlotSet::default();
+    for at in (4..args.len()).step_by(2) {
+        let (first, last) = (slot(args.get(at - 1))?, slot(args.get(at))?);
+        if first > last {
+            return Err(Error::with(format!("ERR start slot number {first} is greater than end slot number {last}")));
+        }
+        if let Some(slot) = (first..=last).find(|slot| slots.contains(*slot)) {
+            return Err(Error::with(format!("ERR Slot {slot} specified multiple times")));
+        }
+        slots.extend(first..=last);
+    }
+    Ok(slots)
+}

@@ -1,0 +1,124 @@
+//! Keys as the commands that recreate them: SET for a string, RESTORE for a small collection, and a large one in pieces, so that neither node stalls.
+
+use crate::journal::log::LogBatch;
+use crate::rdb::{self, Compression};
+use crate::resp::{DoubleText, OwnedArgs};
+use crate::types::Object;
+use crate::types::hash::{Hash, compact};
+use crate::types::list::Side;
+use crate::types::value::{Kind, StrRef, ValueRef};
+
+/// Elements in one command.
+const PIECE_ELEMENTS: usize = 128;
+
+/// Appends a key. A large value is returned instead, to be written later.
+pub fn write_key(
+    out: &mut LogBatch,
+    db: usize,
+    key: &[u8],
+    value: ValueRef<'_>,
+    expire_at_ms: Option<u64>,
+) -> Option<Frozen> {
+    let freeze = |object: Object| Frozen { db, key: key.into(), object, expire_at_ms, cursor: 0 };
+    let mut set = |text: &[u8]| match expire_at_ms {
+        None => out.words(db, &[b"SET", key, text]),
+        Some(at_ms) => {
+            out.words(db, &[b"SET", key, text, b"PXAT", itoa::Buffer::new().format(at_ms.max(1)).as_bytes()])
+        }
+    };
+    match value {
+        ValueRef::Str(StrRef::Int(number)) => set(itoa::Buffer::new().format(number).as_bytes()),
+        ValueRef::Str(StrRef::Inline(text)) => set(text),
+        ValueRef::Str(StrRef::Shared(text)) => set(text),
+        ValueRef::Object(object) if rdb::is_large(object) => return Some(freeze(object.clone())),
+        // Redis and Valkey have different RDB types for fields that expire, but the same commands.
+        ValueRef::Object(object @ Object::Hash(hash)) if hash.earliest_expiry().is_some() => {
+            freeze(object.clone()).write_all(out)
+        }
+        ValueRef::Packed(Kind::Hash, bytes) if compact::earliest_expiry(bytes).is_some() => {
+            freeze(Object::Hash(Hash::from_compact(bytes))).write_all(out);
+        }
+        ValueRef::Packed(..) | ValueRef::Object(_) => write_restore(out, db, key, value, expire_at_ms),
+    }
+    None
+}
+
+fn write_restore(out: &mut LogBatch, db: usize, key: &[u8], value: ValueRef<'_>, expire_at_ms: Option<u64>) {
+    let payload = rdb::dump_ref(value, Compression::None);
+    let at_ms = expire_at_ms.map_or(0, |at_ms| at_ms.max(1));
+    out.words(db, &[b"RESTORE", key, itoa::Buffer::new().format(at_ms).as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+}
+
+/// A collection as it was at one moment. It shares its nodes with the live one.
+pub struct Frozen {
+    db: usize,
+    key: Box<[u8]>,
+    object: Object,
+    expire_at_ms: Option<u64>,
+    /// An index, a rank or the cursor of a scan.
+    cursor: u64,
+}
+
+impl Frozen {
+    fn write_all(mut self, out: &mut LogBatch) {
+        while self.write_piece(out) {}
+    }
+
+    /// Appends some elements, and after the last ones the expiry. Returns whether more are left.
+    pub fn write_piece(&mut self, out: &mut LogBatch) -> bool {
+        let Frozen { db, ref key, ref object, expire_at_ms, ref mut cursor } = *self;
+        let mut command = OwnedArgs::default();
+        let mut begin = |name: &[u8]| [name, key].into_iter().for_each(|word| command.push(word));
+        let mut expiries = LogBatch::default();
+        let more = match object {
+            Object::List(list) => {
+                begin(b"RPUSH");
+                list.range(Side::Front, *cursor, PIECE_ELEMENTS as u64, |item| command.push(item.text(&mut [0; _])));
+                *cursor += PIECE_ELEMENTS as u64;
+                *cursor < list.len()
+            }
+            Object::Zset(zset) => {
+                begin(b"ZADD");
+                let end = zset.len().min(*cursor as usize + PIECE_ELEMENTS);
+                for element in zset.descending(*cursor as usize..end) {
+                    command.push(DoubleText::of(element.score()).as_bytes());
+                    command.push(element.name());
+                }
+                *cursor = end as u64;
+                end < zset.len()
+            }
+            Object::Hash(hash) => {
+                begin(b"HSET");
+                *cursor = hash.walk(*cursor, PIECE_ELEMENTS, |pair| {
+                    command.push(pair.field());
+                    command.push(pair.value());
+                    if let Some(at_ms) = pair.expire_at_ms() {
+                        expiries.words(
+                            db,
+                            &[b"HPEXPIREAT", key, at_ms.to_string().as_bytes(), b"FIELDS", b"1", pair.field()],
+                        );
+                    }
+                });
+                *cursor != 0
+            }
+            Object::Set(set) if set.earliest_expiry().is_none() => {
+                begin(b"SADD");
+                *cursor = set.scan(*cursor, PIECE_ELEMENTS, |member| command.push(member));
+                *cursor != 0
+            }
+            // Commands do not reproduce all that these hold.
+            Object::Set(_) | Object::Stream(_) => {
+                write_restore(out, db, key, ValueRef::Object(object), expire_at_ms);
+                return false;
+            }
+        };
+        if command.args().len() > 2 {
+            out.command(db, &command.args());
+        }
+        out.extend(&expiries);
+        if let Some(at_ms) = expire_at_ms.filter(|_| !more) {
+            out.words(db, &[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]);
+        }
+        more
+    }
+}

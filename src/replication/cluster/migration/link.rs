@@ -1,0 +1,137 @@
+//! The connection of one migration, and what is received on it.
+
+use std::time::Duration;
+
+use super::task::{Side, Task};
+use crate::cluster::migration::{Input, Word};
+use crate::config::Config;
+use crate::net::{Links, Target};
+use crate::resp::reply::{self, Reply};
+use crate::resp::{Out, write_command};
+use crate::runtime::{Event, SocketId};
+use crate::shard::ShardIo;
+use crate::slots::Endpoint;
+
+#[derive(Default)]
+pub struct Link {
+    pub socket: Option<SocketId>,
+    pub unsent: Vec<u8>,
+    /// The peer is gone. What it has sent before is still looked at.
+    pub is_lost: bool,
+    is_outgoing: bool,
+    /// Of an outgoing link: the beginning of a reply, and how many replies are still owed.
+    received: Vec<u8>,
+    owed_replies: usize,
+}
+
+impl Link {
+    pub fn accepted(socket: SocketId) -> Link {
+        Link { socket: Some(socket), ..Link::default() }
+    }
+
+    /// Connects and authenticates as a replica would. The caller appends one command that is answered.
+    pub fn open(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
+        let tls = config.replication_tls();
+        let target = Target {
+            host: node.ip.clone(),
+            port: if tls.is_some() { node.tls_port } else { node.port },
+            from: config.bind_source_addr.parse().ok(),
+            keepalive: Duration::from_secs(config.repl_timeout.into()),
+            // Nothing is queued there: it waits in `unsent`, which the task bounds.
+            unsent_bytes: usize::MAX,
+            tls,
+        };
+        let mut link =
+            Link { socket: Some(links.open(io, target)), is_outgoing: true, owed_replies: 1, ..Link::default() };
+        if config.masterauth.is_set() {
+            let mut words = vec!["AUTH", &config.masteruser, config.masterauth.expose()];
+            words.retain(|word| !word.is_empty());
+            write_command(&mut link.unsent, words.len(), words.iter().map(|word| word.as_bytes()));
+            link.owed_replies += 1;
+        }
+        link
+    }
+
+    /// Returns whether a send has begun.
+    pub fn flush(&mut self, links: &mut Links, io: &mut ShardIo) -> bool {
+        let Some(socket) =
+            self.socket.filter(|socket| !self.unsent.is_empty() && !self.is_lost && !io.is_sending(*socket))
+        else {
+            return false;
+        };
+        let bytes = std::mem::take(&mut self.unsent);
+        if self.is_outgoing {
+            self.is_lost = !links.send(io, socket, &bytes);
+        } else {
+            io.send(socket, Out::from(bytes));
+        }
+        true
+    }
+
+    pub fn close(&mut self, links: &mut Links, io: &mut ShardIo) {
+        if let Some(socket) = std::mem::take(self).socket {
+            links.close(io, socket);
+        }
+    }
+}
+
+impl Task {
+    pub fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>, now_ms: u64) {
+        match event {
+            Event::Connected { socket, error: None } => io.start_receiving(socket),
+            Event::Connected { error: Some(error), .. } => {
+                self.job.handle(
+                    Input::Fail(format!("Unable to connect to {} node: {error}", self.job.peer_role())),
+                    now_ms,
+                );
+            }
+            Event::Received { data, .. } => {
+                self.job.heard_ms = now_ms;
+                match &mut self.side {
+                    Side::Import(import) => import.stream.feed(data),
+                    Side::Export(_) | Side::Invitation => self.read_replies(data, now_ms),
+                }
+            }
+            Event::Ended { .. } | Event::SendFailed { .. } => self.link.is_lost = true,
+            // The end of the tick sends and receives more.
+            _ => {}
+        }
+    }
+
+    /// The target's SYNCSLOTS commands have the form of array replies.
+    fn read_replies(&mut self, data: &[u8], now_ms: u64) {
+        self.link.received.extend_from_slice(data);
+        let mut at = 0;
+        while let Some(parsed) = reply::parse(&self.link.received[at..]).transpose() {
+            let Ok((reply, length)) = parsed else {
+                self.link.is_lost = true;
+                break;
+            };
+            at += length;
+            if let Some(input) = self.meaning(&reply) {
+                self.job.handle(input, now_ms);
+            }
+        }
+        self.link.received.drain(..at);
+    }
+
+    fn meaning(&mut self, reply: &Reply) -> Option<Input<'static>> {
+        let (owed, peer) = (self.link.owed_replies, self.job.peer_role());
+        self.link.owed_replies = owed.saturating_sub(1);
+        Some(match (owed, reply) {
+            (2, Reply::Error(error)) => Input::Fail(format!("Failed to AUTH to {peer} node: -{error}")),
+            (1, Reply::Error(error)) => {
+                let is_redis = error.starts_with("ERR unknown subcommand") || error.contains("internal");
+                let hint =
+                    if is_redis { " (atomic slot migration needs Basalt or Valkey 9 on both sides)" } else { "" };
+                Input::Fail(format!("Received error during handshake to {peer}: -{error}{hint}"))
+            }
+            (1, Reply::Simple(_)) if matches!(self.side, Side::Export(_)) => Input::Established,
+            (1 | 2, Reply::Simple(_)) => return None,
+            (0, Reply::Array(words)) => {
+                Input::Heard(words.get(2).and_then(|word| Word::parse(word.text()?.as_bytes())))
+            }
+            _ => Input::Fail(format!("Unexpected reply from {peer} node")),
+        })
+    }
+}

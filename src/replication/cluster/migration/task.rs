@@ -1,0 +1,238 @@
+//! A running job with its link and its data, and its turn in each tick.
+
+use super::link::Link;
+use super::{Switch, order};
+use crate::cluster;
+use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Step, Word};
+use crate::replication::Replication;
+use crate::replication::primary::io::Waiting;
+use crate::replication::replica::apply::origin;
+use crate::replication::replica::stream::{Stream, Unit};
+use crate::shard::ShardIo;
+use crate::shard::control::{Durability, WaitFor};
+use crate::shard::migration::MigrationOrder;
+
+/// Received bytes that wait for the cores, from which on the link is not read.
+const RECEIVED_BYTES: usize = 256 << 10;
+
+pub struct Task {
+    pub id: u64,
+    pub job: Job,
+    pub link: Link,
+    pub side: Side,
+    /// The phase for which work is under way, and how many pieces of it.
+    awaited: Option<(Phase, usize)>,
+}
+
+pub enum Side {
+    Export(Box<Export>),
+    Import(Box<Import>),
+    /// An import whose source has not connected yet. The link is the one on which it was asked to.
+    Invitation,
+}
+
+pub struct Export {
+    pub feed: Feed,
+    /// Since when the feed wants writers to be paused.
+    pub repairs_since_ms: Option<u64>,
+}
+
+pub struct Import {
+    pub stream: Stream,
+    pub intake: Intake,
+    /// A word that waits until the commands before it have run.
+    pub word: Option<Word>,
+}
+
+impl Task {
+    pub fn new(id: u64, job: Job, link: Link, side: Side) -> Task {
+        Task { id, job, link, side, awaited: None }
+    }
+
+    pub fn pauses_writes(&self) -> bool {
+        self.job.pauses_writes() || matches!(&self.side, Side::Export(export) if export.feed.needs_pause())
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        self.link.unsent.len() + if let Side::Export(export) = &self.side { export.feed.held_bytes() } else { 0 }
+    }
+}
+
+impl Replication {
+    pub(super) fn drive_task(&mut self, io: &mut ShardIo, task: &mut Task) {
+        let now_ms = self.migrations.now_ms();
+        self.finish_awaited(task, now_ms);
+        self.take_steps(io, task);
+        task.link.flush(&mut self.migrations.links, io);
+        if task.job.needs_link()
+            && let Err(message) = self.send_export(io, task, now_ms).and_then(|()| self.run_import(io, task, now_ms))
+        {
+            task.job.handle(Input::Fail(message), now_ms);
+        }
+        if task.link.is_lost {
+            task.job.handle(Input::LinkLost, now_ms);
+        }
+        self.take_steps(io, task);
+        if task.link.is_lost || !task.job.needs_link() {
+            task.link.close(&mut self.migrations.links, io);
+        }
+        if task.link.flush(&mut self.migrations.links, io) {
+            // There is room for more.
+            io.tick_again();
+        }
+    }
+
+    /// Whether the jobs have seen the effect of everything that the cluster's machine was told.
+    fn jobs_are_current(&self) -> bool {
+        let settled = self.cluster.as_ref().and_then(|cluster| cluster.settled_topology());
+        settled.is_some_and(|topology| std::sync::Arc::ptr_eq(topology, &self.migrations.topology))
+    }
+
+    fn finish_awaited(&mut self, task: &mut Task, now_ms: u64) {
+        let Some((phase, pieces)) = &mut task.awaited else { return };
+        *pieces -= self.migrations.done.extract_if(.., |done| *done == task.id).count();
+        let awaits_disk =
+            *phase == Phase::Reclaiming && self.cluster.as_ref().is_some_and(|cluster| cluster.file.is_behind());
+        if *pieces == 0 && !awaits_disk && self.jobs_are_current() {
+            if *phase == task.job.phase() {
+                task.job.handle(Input::Done, now_ms);
+            }
+            task.awaited = None;
+        }
+    }
+
+    fn take_steps(&mut self, io: &mut ShardIo, task: &mut Task) {
+        let is_busy =
+            task.awaited.is_some() || matches!(&task.side, Side::Import(import) if import.intake.is_running());
+        // Keys are removed behind everything that is under way.
+        while let Some(step) =
+            task.job.steps.front().copied().filter(|step| *step != Step::Purge || !is_busy && self.jobs_are_current())
+        {
+            task.job.steps.pop_front();
+            let phase = task.job.phase();
+            match step {
+                Step::Say(word) => word.write(&mut task.link.unsent),
+                Step::Accept => task.link.unsent.extend_from_slice(b"+OK\r\n"),
+                Step::Purge => {
+                    self.purge(io, task.id, task.job.slots.iter());
+                    task.awaited = Some((phase, 1));
+                }
+                Step::Replicate { timeout_ms } => {
+                    task.awaited = Some((phase, self.await_copies(io, task.id, timeout_ms)))
+                }
+                Step::Claim => {
+                    if let Some(cluster) = &mut self.cluster {
+                        cluster.tell(cluster::Event::ClaimSlots(&task.job.slots));
+                        cluster.note_changes();
+                    }
+                    task.awaited = Some((phase, 0));
+                    io.tick_again();
+                }
+            }
+        }
+    }
+
+    /// Waits for the replicas and, if clients do, for the disk. Returns the number of waits.
+    fn await_copies(&mut self, io: &mut ShardIo, task: u64, timeout_ms: u64) -> usize {
+        let target = WaitFor::Number(self.shared.sequencer.next());
+        self.wait_for(io, None, Durability::Memory, target, timeout_ms, Waiting::Migration(task));
+        if !self.config.syncs_always() {
+            return 1;
+        }
+        self.wait_for(io, Some(0), Durability::Disk { local: true }, target, 0, Waiting::Migration(task));
+        2
+    }
+
+    fn send_export(&mut self, io: &mut ShardIo, task: &mut Task, now_ms: u64) -> Result<(), String> {
+        let Task { id, job, link, side: Side::Export(export), .. } = task else { return Ok(()) };
+        let limit = self.config.client_output_buffer_limit.replica.hard_bytes;
+        let buffered = export.feed.held_bytes() + link.unsent.len().saturating_sub(export.feed.snapshot_allowance());
+        if limit > 0 && buffered as u64 > limit {
+            return Err("The target is behind by more than 'client-output-buffer-limit replica' allows".to_owned());
+        }
+        if job.phase() == Phase::Establishing || !matches!(self.migrations.journal, Switch::On(_)) {
+            return Ok(());
+        }
+        let backlog = link.unsent.len();
+        if let Some(wanted) = export.feed.produce(&mut link.unsent)? {
+            order(io, self.replica.applier.slots().core_of(wanted.slot()), MigrationOrder::Read { task: *id, wanted });
+        }
+        export.repairs_since_ms = export.feed.needs_pause().then(|| export.repairs_since_ms.unwrap_or(now_ms));
+        if export.repairs_since_ms.is_some_and(|since_ms| now_ms - since_ms > job.timeouts.pause_ms) {
+            return Err("Timed out before streaming completed".to_owned());
+        }
+        let is_done = match (job.phase(), self.migrations.pause) {
+            (Phase::Snapshotting, _) => export.feed.is_synced(),
+            (Phase::WaitingToPause, _) => {
+                let most = usize::try_from(self.config.slot_migration_max_failover_repl_bytes).unwrap_or(usize::MAX);
+                backlog <= most && !self.migrations.prevents_pause
+            }
+            (Phase::Pausing, Switch::On(number)) => export.feed.has_reached(number),
+            _ => false,
+        };
+        if is_done {
+            job.handle(Input::Done, now_ms);
+            io.tick_again();
+        }
+        Ok(())
+    }
+
+    fn run_import(&mut self, io: &mut ShardIo, task: &mut Task, now_ms: u64) -> Result<(), String> {
+        let Task { id, job, link, side: Side::Import(import), .. } = task else { return Ok(()) };
+        let is_starved = loop {
+            if import.intake.is_full() {
+                post_batches(io, *id, &mut import.intake);
+            }
+            if import.intake.is_full() || !job.needs_link() || matches!(job.phase(), Phase::Preparing | Phase::Claiming)
+            {
+                break false;
+            }
+            if let Some(word) = import.word {
+                let is_prevented = word == Word::FailoverGranted && self.migrations.prevents_failover;
+                if !import.intake.is_idle() || !self.jobs_are_current() || is_prevented {
+                    break false;
+                }
+                job.handle(Input::Heard(import.word.take()), now_ms);
+            } else if !self.take_unit(import, job, now_ms)? {
+                break true;
+            }
+        };
+        import.stream.drain(|_| {});
+        post_batches(io, *id, &mut import.intake);
+        if is_starved && import.stream.pending_bytes() as u64 > self.config.client_query_buffer_limit {
+            return Err("The source sent a command larger than 'client-query-buffer-limit'".to_owned());
+        }
+        match link.socket.filter(|_| !link.is_lost) {
+            Some(socket) if is_starved || import.stream.pending_bytes() < RECEIVED_BYTES => io.start_receiving(socket),
+            Some(socket) => io.stop_receiving(socket),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Takes the next command or block that has arrived in full. Returns whether there was one.
+    fn take_unit(&self, import: &mut Import, job: &mut Job, now_ms: u64) -> Result<bool, String> {
+        let Import { stream, intake, word } = import;
+        let cores = self.replica.applier.slots();
+        match stream.unit().map_err(|error| format!("The source cannot be followed: {error}"))? {
+            None => return Ok(false),
+            Some(Unit::Nothing | Unit::GetAck) => {}
+            Some(Unit::Command { args, database }) => intake.push(&args, origin(0, database), cores)?,
+            Some(Unit::Block(block)) => {
+                block.commands().try_for_each(|(args, database)| intake.push(&args, origin(0, database), cores))?
+            }
+        }
+        stream.consume();
+        for note in stream.migration_notes.drain(..) {
+            *word = note.args().opt(2).and_then(Word::parse);
+            if word.is_none() {
+                job.handle(Input::Heard(None), now_ms);
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn post_batches(io: &mut ShardIo, task: u64, intake: &mut Intake) {
+    intake.take_batches().for_each(|(core, batch)| order(io, core, MigrationOrder::Run { task, batch }));
+}

@@ -1,0 +1,308 @@
+//! A core's part in atomic slot migration (see [`crate::cluster::migration`]): it reads parts of an export, runs the commands of an import, and hides
+//! the imported keys. Those neither expire nor are evicted: the source says when they go.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::drop_slots;
+use crate::cluster::migration::{self, OUT_OF_MEMORY, Part, Wanted, Word, requests};
+use crate::commands::lookup::CommandId;
+use crate::commands::{Error, Outcome, clipped};
+use crate::keyspace::ExpiryMode;
+use crate::observe::stats::CallResult;
+use crate::resp::{Args, Out, OwnedArgs, Proto};
+use crate::runtime::Core;
+use crate::session::batch::Batch;
+use crate::session::client::Client;
+use crate::shard::control::Control;
+use crate::shard::fanout::{Answer, Call, SHUTTING_DOWN, ask_replication};
+use crate::shard::role::Role;
+use crate::shard::{Hold, Shard, ShardIo};
+use crate::slots::SlotSet;
+use crate::transaction::locks::{Claims, Mode};
+
+/// How soon a core looks again at work that it could not do.
+const RETRY: Duration = Duration::from_millis(1);
+/// How long imported commands wait for eviction to make room. After that, only imported keys are taken to be left.
+const EVICTION_PATIENCE: Duration = Duration::from_secs(1);
+/// How often the importing slots are named in the journal, for replicas and files that have begun since.
+const NOTE_INTERVAL_MS: u64 = 1000;
+
+const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
+
+/// From the replication executor. `task` comes back in the [`Report`].
+pub enum MigrationOrder {
+    /// The slots whose keys are hidden from now on.
+    Hide(SlotSet),
+    /// To the first shard: removes the keys of these slots on all cores.
+    Purge {
+        task: u64,
+        slots: SlotSet,
+    },
+    Read {
+        task: u64,
+        wanted: Wanted,
+    },
+    Run {
+        task: u64,
+        batch: Box<Batch>,
+    },
+}
+
+/// To the replication executor.
+pub enum Report {
+    /// A command for the driver, by the name of its subcommand.
+    Command {
+        name: &'static str,
+        args: Box<OwnedArgs>,
+        proto: Proto,
+        answer: Answer<Result<Out, Error>>,
+    },
+    Purged {
+        task: u64,
+    },
+    /// `None`: the slot has gone to another core.
+    Read {
+        task: u64,
+        part: Option<Box<Part>>,
+    },
+    Ran {
+        task: u64,
+        core: usize,
+        result: Result<(), String>,
+    },
+    /// Imported keys were removed or moved by a command.
+    Flushed,
+}
+
+/// The slots that are being imported.
+#[derive(Default)]
+pub struct Importing {
+    slots: Option<SlotSet>,
+    /// When they are next named in the journal; only on the first shard.
+    note_at_ms: Option<u64>,
+}
+
+impl Importing {
+    #[inline]
+    pub fn contains(&self, slot: u16) -> bool {
+        self.slots.as_ref().is_some_and(|slots| slots.contains(slot))
+    }
+
+    pub fn hides(&self, key: &[u8]) -> bool {
+        self.slots.is_some() && self.contains(crate::slots::slot_of(key))
+    }
+}
+
+/// Passes a command on to the driver.
+pub async fn command(call: Rc<Call>, name: &'static str) -> Result<Out, Error> {
+    if !call.here(|shard, _| shard.config.cluster_enabled) {
+        return Err(NOT_ENABLED);
+    }
+    let (args, proto) = (Box::new(call.args().to_owned()), call.proto);
+    let asked = ask_replication(&call.core, |answer| Control::Migration(Report::Command { name, args, proto, answer }));
+    asked.await.ok_or(SHUTTING_DOWN)?
+}
+
+/// TRIMSLOTS, with which a Redis tells its replicas to remove the keys of slots.
+pub async fn trim_slots(call: Rc<Call>) -> Result<Out, Error> {
+    let slots = requests::trim_slots(&call.args())?;
+    call.here(|shard, _| {
+        let is_served = |slot: &u16| shard.cluster.topology().owner(*slot) == Some(crate::slots::Topology::MYSELF);
+        match slots.iter().find(is_served) {
+            _ if shard.role().is_replica() => Ok(()),
+            _ if !shard.config.cluster_enabled => Err(NOT_ENABLED),
+            Some(slot) => Err(Error::with(format!("ERR the slot {slot} is served by this node"))),
+            None => Ok(()),
+        }
+    })?;
+    for slot in slots.iter() {
+        super::removal::flush(&call, slot).await?;
+    }
+    call.ok()
+}
+
+impl Shard {
+    pub(in crate::shard) fn migration_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
+        let name = self.commands.get(id).name;
+        if name != "syncslots" || !self.config.cluster_enabled {
+            return self.start_call(client, id, args, move |call| command(call, name));
+        }
+        let error = match Word::parse(args.get(2)) {
+            None if args.is(2, "establish") => {
+                match requests::establish(args, self.cluster.topology(), |slot| self.data.importing.contains(slot)) {
+                    Ok(_) => return self.hand_over(client, args, Default::default()),
+                    Err(error) => error,
+                }
+            }
+            // As in Valkey: no capability is known, and there is no reply.
+            Some(Word::Capa) => return,
+            Some(word) => Error::with(format!(
+                "ERR CLUSTER SYNCSLOTS {} should only be used by slot migration clients",
+                word.name()
+            )),
+            None if args.is(2, "finish") => Error::text("ERR No such slot migration job"),
+            None if ["conf", "sync", "rdbchannel"].iter().any(|word| args.is(2, word)) => {
+                Error::text("ERR Redis's slot migration protocol is not supported: move the slots with MIGRATE")
+            }
+            None => Error::Syntax,
+        };
+        self.answer(client, id, args, |_, _, _| Err(error));
+    }
+
+    pub(in crate::shard) fn on_migration_order(&mut self, order: MigrationOrder) {
+        let Some((core, tasks)) = self.executor() else {
+            return; // the executor is ending
+        };
+        match order {
+            MigrationOrder::Hide(slots) => {
+                self.data.importing.slots = Some(slots).filter(|slots| !slots.is_empty());
+                self.data.importing.note_at_ms = (self.id == 0).then_some(0);
+                self.note_importing();
+            }
+            MigrationOrder::Purge { task, slots } => tasks.spawn(async move {
+                drop_slots(&core, slots).await;
+                report(&core, Report::Purged { task });
+            }),
+            MigrationOrder::Read { task, wanted } => tasks.spawn(async move {
+                let part =
+                    locked(&core, Mode::Shared, wanted, |shard, io, wanted| Ok(shard.read_part(io, wanted))).await;
+                report(&core, Report::Read { task, part: part.flatten() });
+            }),
+            MigrationOrder::Run { task, batch } => {
+                let id = self.id;
+                tasks.spawn(async move {
+                    if let Some(result) = locked(&core, Mode::Exclusive, (batch, None), Shard::try_import).await {
+                        report(&core, Report::Ran { task, core: id, result });
+                    }
+                });
+            }
+        }
+    }
+
+    fn read_part(&mut self, io: &mut ShardIo, wanted: Wanted) -> Option<Box<Part>> {
+        self.close_log(io);
+        let (keyspace, number) = (&self.data.keyspace, self.shared.sequencer.next());
+        keyspace.slots().contains(&wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
+    }
+
+    /// Runs imported commands, or gives them back while writers have to wait.
+    fn try_import(&mut self, io: &mut ShardIo, (batch, full_since): Delayed) -> Result<Result<(), String>, Delayed> {
+        if self.role() != Role::Primary {
+            return Ok(Err("A failover occurred during slot import".to_owned()));
+        }
+        // Two nodes that export to each other would wait for each other's pause.
+        if self.pauses.is_paused_beside(Hold::Migration) || !self.may_run_others(io) {
+            return Err((batch, None));
+        }
+        if self.is_full() {
+            let since = full_since.unwrap_or_else(Instant::now);
+            return if since.elapsed() < EVICTION_PATIENCE {
+                Err((batch, Some(since)))
+            } else {
+                Ok(Err(OUT_OF_MEMORY.to_owned()))
+            };
+        }
+        let result = self.run_imported(io, &batch);
+        self.rest_expiry_mode();
+        Ok(result)
+    }
+
+    fn run_imported(&mut self, io: &mut ShardIo, batch: &Batch) -> Result<(), String> {
+        self.disk_trouble().map_err(|error| error.message().escape_ascii().to_string())?;
+        self.metrics.begin_command();
+        let mut reply = Out::default();
+        for request in &batch.requests {
+            reply.clear();
+            self.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
+            let response = self.run_request(io, self.shared.shards(), request, &batch.args(request), &mut reply);
+            if reply.buf.starts_with(b"-OOM") {
+                return Err(OUT_OF_MEMORY.to_owned());
+            } else if response.result != CallResult::Ok {
+                let (name, error) =
+                    (self.commands.full_name(request.command), clipped(reply.buf.trim_ascii()).escape_ascii());
+                return Err(format!("Failed to process command during slot migration: '{name}': {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells replicas and the append-only file which slots are being imported, when that is due.
+    pub(in crate::shard) fn note_importing(&mut self) {
+        if self.data.importing.note_at_ms.is_none_or(|at_ms| at_ms > self.now_ms)
+            || self.pauses.is_paused_beside(Hold::Migration)
+        {
+            return;
+        }
+        let importing = &mut self.data.importing;
+        importing.note_at_ms = importing.slots.as_ref().map(|_| self.now_ms + NOTE_INTERVAL_MS);
+        if self.data.log.is_on() {
+            let note = migration::note(&importing.slots.clone().unwrap_or_default());
+            self.data.log.enter(1, |batch| batch.words(0, &[b"PING", note.as_bytes()]));
+        }
+    }
+
+    /// A command has emptied a database or an importing slot: no import can be completed.
+    pub(in crate::shard) fn fail_imports(&self, io: &mut ShardIo) {
+        if self.data.importing.slots.is_some() {
+            self.tell_replication(io, Control::Migration(Report::Flushed));
+        }
+    }
+
+    /// The keys of a database without those that are being imported.
+    pub(in crate::shard) fn visible_keys(&self, db: usize) -> usize {
+        let keyspace = &self.data.keyspace;
+        let hidden = self.data.importing.slots.iter().flat_map(SlotSet::ranges);
+        keyspace.len(db) - hidden.map(|slots| keyspace.count_in_slots(db, slots)).sum::<usize>()
+    }
+
+    /// For RANDOMKEY: after a hidden key, a visible one from the slots that follow it.
+    pub(in crate::shard) fn random_visible_key(&mut self, db: usize) -> Option<Vec<u8>> {
+        let key = self.data.keyspace.random_key(db, self.now_ms)?.to_vec();
+        if !self.data.importing.hides(&key) {
+            return Some(key);
+        }
+        let (keyspace, importing) = (&self.data.keyspace, &self.data.importing);
+        let visible: SlotSet = keyspace.slots().filter(|slot| !importing.contains(*slot)).collect();
+        let start = visible.iter().nth(crate::base::random::random_u64() as usize % visible.len().max(1))?;
+        let behind = visible
+            .ranges()
+            .filter(|slots| *slots.end() >= start)
+            .map(|slots| start.max(*slots.start())..=*slots.end());
+        behind
+            .chain(visible.ranges())
+            .find_map(|slots| keyspace.live_key_in_slots(db, slots, self.now_ms).map(<[u8]>::to_vec))
+    }
+}
+
+/// Imported commands, and since when they wait for memory.
+type Delayed = (Box<Batch>, Option<Instant>);
+
+fn report(core: &Rc<Core<Shard>>, report: Report) {
+    core.with(|shard, io| {
+        shard.close_log(io);
+        shard.tell_replication(io, Control::Migration(report));
+    });
+}
+
+/// Runs `work` with all keys of this core locked, until it keeps its input. `None` when the executor is ending.
+async fn locked<I: 'static, R: 'static>(
+    core: &Rc<Core<Shard>>,
+    mode: Mode,
+    mut input: I,
+    work: fn(&mut Shard, &mut ShardIo, I) -> Result<R, I>,
+) -> Option<R> {
+    loop {
+        let (sender, receiver) = core.tasks.oneshot();
+        // The lock is refused while a script runs for too long.
+        let job = move |shard: &mut Shard, io: &mut ShardIo, lock: Outcome| {
+            sender.send(if lock.is_ok() { work(shard, io, input) } else { Err(input) });
+        };
+        core.with(|shard, io| shard.run_locked(io, &Claims::all(mode), Box::new(job)));
+        match receiver.await? {
+            Ok(result) => return Some(result),
+            Err(returned) => input = returned,
+        }
+        core.tasks.sleep(RETRY).await;
+    }
+}
