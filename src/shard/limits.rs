@@ -93,6 +93,8 @@ pub const MIGRATE_LINK_IDLE: Duration = Duration::from_secs(10);
 pub const REMOVED_A_STEP: usize = 1024;
 /// Messages of a core that the replication executor has not taken yet. Beyond this, commands that may publish to other nodes wait.
 pub const UNTAKEN_FOR_BUS: usize = 64;
+/// Messages of other nodes that wait for the cores. Further ones are dropped.
+pub const UNDELIVERED_BUS_BYTES: usize = 256 << 20;
 
 /// How long a script runs before its core serves others.
 pub const SCRIPT_SLICE: Duration = Duration::from_millis(1);

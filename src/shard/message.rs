@@ -11,6 +11,7 @@ use tracing::error;
 
 use super::clients::caching::FlushId;
 use super::clients::publish::Publications;
+use super::cluster::BusMessages;
 use super::control::Control;
 use super::orders::Order;
 use super::transactions::blocking::Wish;
@@ -114,6 +115,8 @@ pub enum Notice {
         names: Arc<[Bytes]>,
         change: Change,
     },
+    /// Follows the receiver's share of these messages, which count as undelivered until every core has come this far.
+    BusMessagesDelivered(Arc<BusMessages>),
     /// So many clients of the sender are monitors.
     Monitors(usize),
     MonitorLine(Out),
@@ -209,6 +212,7 @@ impl Shard {
             Notice::StopsReading(socket) => self.batches.keep_commands_of((from, socket)),
             Notice::ReadsAgain(socket) => self.batches.release_commands_of((from, socket)),
             Notice::Subscriptions { kind, names, change } => self.hear(from, kind, &names, change),
+            Notice::BusMessagesDelivered(messages) => drop(messages),
             Notice::Monitors(count) => self.count_monitors(from, count),
             Notice::MonitorLine(line) => self.show_to_monitors(&line),
             Notice::KeysRead { keys, reader } => self.remember_keys(&keys, reader),

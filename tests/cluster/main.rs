@@ -4,8 +4,11 @@
 mod common;
 
 mod failover;
+mod lost_slots;
 mod migration;
 mod node;
+mod pubsub;
+mod redirection;
 mod slot_commands;
 mod support;
 mod tools;

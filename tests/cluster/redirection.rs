@@ -2,8 +2,9 @@
 //!
 //! Hash tags: `b` and `f` are the node's, `a` is the peer's, `c` migrates to the peer and `d` is imported from it.
 
-use crate::common::{Conn, Kind, Node, Reply, TempDir, info_field, info_number, wait_until};
-use crate::support::{cluster_info, start_node};
+use crate::common::server::TempDir;
+use crate::common::{Conn, Kind, Node, Reply, info_field, info_number, wait_until};
+use crate::support::{Cluster, cluster_info, start_node};
 
 const ME: &str = "1111111111111111111111111111111111111111";
 const PEER: &str = "2222222222222222222222222222222222222222";
@@ -96,7 +97,8 @@ fn a_primary_answers_as_redis_does() {
         wait_until("the cluster is down", || cluster_info(&node, "cluster_state") == "fail");
         (up, run(&mut node.conn(), WHILE_DOWN))
     };
-    let nodes = [Kind::Redis, Kind::Basalt(1), Kind::Basalt(SHARDS)].map(|kind| std::thread::spawn(move || replies(kind)));
+    let nodes =
+        [Kind::Redis, Kind::Basalt(1), Kind::Basalt(SHARDS)].map(|kind| std::thread::spawn(move || replies(kind)));
     let [redis, basalt @ ..] = nodes.map(|thread| thread.join().unwrap());
     for (up, down) in basalt {
         up.iter().for_each(|up| assert_same(up, &redis.0[0]));
@@ -106,7 +108,8 @@ fn a_primary_answers_as_redis_does() {
 
 #[test]
 fn a_replica_answers_as_redis_does() {
-    let commands = "GET a; SET a 1; FLUSHALL; SPUBLISH a m; EVAL return~1 1 a; READONLY; GET a; MGET a {a}x; SET a 1; BLPOP a 0
+    let commands =
+        "GET a; SET a 1; FLUSHALL; SPUBLISH a m; EVAL return~1 1 a; READONLY; GET a; MGET a {a}x; SET a 1; BLPOP a 0
         MULTI; GET a; EXEC; MULTI; GET a; SET a 1; EXEC; EVAL return~redis.call('get','a') 1 a; EVAL #!lua|return~1 1 a
         EVAL return~redis.call('del','a') 1 a; READWRITE; GET a";
     let start = |kind| start_with(kind, &format!("slave {PEER} 0 0 2 connected"), "0-16383", &[]);
@@ -192,9 +195,18 @@ fn a_write_that_waited_for_a_lock_is_checked_again() {
         if writer.read_if_there().unwrap().is_some() {
             writer.send(&["SET", "b", "1"]).unwrap();
         }
-        info_number(&mut admin, "lock_waits") > 0
+        let shards = admin.ok("INFO shards").text();
+        shards.split(',').any(|field| field.starts_with("lock_waits=") && field != "lock_waits=0")
     });
     admin.ok("CLUSTER DELSLOTS 3300");
     wait_until("the script is killed", || !admin.cmd("SCRIPT KILL").is_error());
     assert_eq!(writer.read().unwrap().text(), "CLUSTERDOWN Hash slot not served");
+}
+
+#[test]
+fn a_redirection_names_the_core_and_the_address_for_clients() {
+    let directives = [("core-endpoints", "yes"), ("cluster-announce-client-ipv4", "192.0.2.1")];
+    let cluster = Cluster::start(&[Kind::Basalt(1), Kind::Basalt(2)], &[], &directives);
+    let expected = format!("MOVED 15495 192.0.2.1:{}", cluster.nodes[1].port + 2);
+    wait_until("the second core is named", || cluster.nodes[0].conn().cmd("GET a").text() == expected);
 }

@@ -26,6 +26,7 @@ use crate::observe::replication::Status;
 use crate::resp::Out;
 use crate::runtime::Event as SocketEvent;
 use crate::shard::barrier::BarrierWork;
+use crate::shard::cluster::BusDeliveries;
 use crate::shard::control::{ClusterCommand, ClusterControl};
 use crate::shard::fanout::{Answer, written};
 use crate::shard::orders::Order;
@@ -45,6 +46,7 @@ const MAX_HOLD_MS: u64 = 100;
 pub struct ClusterSide {
     pub machine: Cluster,
     bus: Bus,
+    deliveries: BusDeliveries,
     file: NodesFile,
     /// The machine's clock: the Unix time of the start, advanced by the monotonic clock.
     started: (Instant, u64),
@@ -104,6 +106,7 @@ impl ClusterSide {
             topology: Arc::new(machine.topology()),
             machine,
             bus,
+            deliveries: BusDeliveries::default(),
             file,
             started,
             loading: Some((shards, SlotSet::default())),
@@ -378,8 +381,10 @@ impl Replication {
                 Action::MayLeave => self.after_hand_over(io),
             }
         }
-        if !publications.is_empty() {
-            io.post(0, Message::Order(Order::BusMessages(publications)));
+        if !publications.is_empty()
+            && let Some(messages) = self.cluster.as_mut().and_then(|cluster| cluster.deliveries.admit(publications))
+        {
+            io.post(0, Message::Order(Order::BusMessages(messages)));
         }
     }
 

@@ -17,6 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) use checks::ScriptSlots;
+pub use pubsub::{BusDeliveries, BusMessages};
 pub use removal::{drop_slots, flush_slot};
 
 use super::{Shard, ShardIo};

@@ -5,10 +5,10 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::cluster::Publication;
 use crate::config::PrimaryAddress;
 use crate::pubsub::Kind;
 use crate::shard::barrier::BarrierWork;
+use crate::shard::cluster::BusMessages;
 use crate::shard::control::{Acknowledged, ClusterControl, Control};
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
@@ -46,7 +46,7 @@ pub enum Order {
     /// To every shard, behind the topology without them: the keys of these slots are to be removed.
     DropSlots(SlotSet),
     /// To the first shard: what was published on other nodes.
-    BusMessages(Vec<Publication>),
+    BusMessages(Arc<BusMessages>),
 
     /// The client's WAIT is known by this number.
     WaitBegun { who: Waiter, number: u64 },
