@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use super::barrier::NOBODY;
 use super::control::Control;
+use super::key_changes::Author;
 use super::message::Job;
 use super::transactions::cross_core::Work;
 use super::{Message, Shard, ShardIo};
@@ -46,6 +47,8 @@ pub struct Call {
     pub routing: Routing,
     pub client_id: u64,
     pub socket: SocketId,
+    /// The client that has sent it, or the script that calls it.
+    pub sender: Author,
     /// It is part of a MULTI block, which holds all locks that it needs.
     pub locked: bool,
     /// What may forbid it once it has its locks. A block was looked at as a whole.
@@ -60,7 +63,7 @@ pub struct Call {
 
 impl Call {
     /// A command of a script that has the whole-node lock.
-    pub(super) fn of_script(core: Rc<Core<Shard>>, args: &Args<'_>, origin: Origin, now_ms: u64) -> Call {
+    pub(super) fn of_script(core: Rc<Core<Shard>>, args: &Args<'_>, from: usize, origin: Origin, now_ms: u64) -> Call {
         Call {
             core,
             args: args.to_owned(),
@@ -71,6 +74,7 @@ impl Call {
             routing: origin.routing,
             client_id: 0,
             socket: NOBODY,
+            sender: (from, origin.socket),
             locked: true,
             traits: Traits::default(),
             is_routed: Cell::new(false),
@@ -385,6 +389,7 @@ impl Shard {
             routing: client.routing,
             client_id: client.id,
             socket: client.socket,
+            sender: (self.id, client.socket),
             locked: client.session.modes.in_block,
             traits: if client.session.modes.applies { Traits::default() } else { Traits::of(self.commands.get(id)) },
             is_routed: Cell::new(false),

@@ -143,6 +143,7 @@ fn rules_that_are_newer_than_redis_7_0() {
         expect(conn, "SET {c}1 found; EVAL return~redis.call('sort','{c}list','get','{c}*') 0", "found");
         expect(conn, "EVAL #!lua|redis.call('get','f') 1 b", "do not hash to the same slot");
         expect(conn, "EVAL redis.call('mget','b','f') 0", "in script attempted to access keys");
+        assert_eq!(conn.argv(&["EVAL", "return redis.call('cluster', 'slots')", "1", "b"]), conn.ok("CLUSTER SLOTS"));
         expect(conn, "HELLO", "cluster");
         run(conn, "CONFIG RESETSTAT; GET a; GET {c}no");
         assert_eq!(info_field(conn, "errorstat_ASK").unwrap(), "count=1");
@@ -183,11 +184,11 @@ fn whoever_waits_for_a_slot_that_goes_is_redirected() {
 }
 
 #[test]
-fn a_write_that_waited_for_a_lock_is_checked_again() {
+fn a_running_script_and_a_write_that_waits_for_it_are_checked_again() {
     let (node, _dir) = start_primary(Kind::Basalt(SHARDS), &[("busy-reply-threshold", "600000")]);
     let (mut admin, mut holder) = (node.conn(), node.conn());
     node.set("cluster-require-full-coverage", "no");
-    holder.send(&["EVAL", "while true do end", "1", "b"]).unwrap();
+    holder.send(&["EVAL", "redis.call('set', 'b', 2) while true do end", "1", "b"]).unwrap();
     // Until the script has begun, writes are answered.
     let mut writer = node.conn();
     writer.send(&["SET", "b", "1"]).unwrap();
@@ -199,7 +200,7 @@ fn a_write_that_waited_for_a_lock_is_checked_again() {
         shards.split(',').any(|field| field.starts_with("lock_waits=") && field != "lock_waits=0")
     });
     admin.ok("CLUSTER DELSLOTS 3300");
-    wait_until("the script is killed", || !admin.cmd("SCRIPT KILL").is_error());
+    assert_eq!(holder.read().unwrap().text(), "CLUSTERDOWN Hash slot not served");
     assert_eq!(writer.read().unwrap().text(), "CLUSTERDOWN Hash slot not served");
 }
 

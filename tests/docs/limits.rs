@@ -46,6 +46,11 @@ pub fn of_a_node() -> String {
             ),
         ),
         (
+            "messages from other nodes of a cluster that wait for the cores",
+            bytes(shard::UNDELIVERED_BUS_BYTES),
+            effect("Further ones are dropped until half is delivered; the log says how many."),
+        ),
+        (
             "time for a TLS handshake",
             format!("{} s", shard::HANDSHAKE_TIMEOUT_MS / 1000),
             effect("The connection is closed. Until then it counts for `maxclients`."),

@@ -65,6 +65,11 @@ pub const COMMANDS: &[Command] = &[
             change("failover", -2)
                 .about("3.0.0", CONSTANT, "Lets this replica take over from its primary.")
                 .syntax("[FORCE | TAKEOVER]"),
+            Command::new("flushslot", -3, Group::Cluster, Handler::Server(Server::Cluster))
+                .flags(Flags::WRITE.or(Flags::ADMIN).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER))
+                .acl(Acl::KEYSPACE)
+                .about("9.0.0", "O(N) where N is the number of keys in the slot.", "Removes all keys of a hash slot.")
+                .syntax("slot [ASYNC|SYNC]"),
             change("flushslots", 2).about("3.0.0", CONSTANT, "Gives up all hash slots of this node."),
             change("forget", 3).about("3.0.0", CONSTANT, "Removes a node from the node table.").syntax("node-id"),
             cluster("getkeysinslot", 4)

@@ -1,7 +1,8 @@
 //! Where commands are held against the topology.
 //!
 //! A command is checked when it arrives, by its slot alone, and again where it runs, under its locks: the topology may have changed since, and only
-//! there is it known which keys of an open slot are present. A block or a script is judged when it begins. After that only the loss of its slot stops it.
+//! there is it known which keys of an open slot are present. A block or a script is judged when it begins. After that only the loss of its slot stops it:
+//! a script is undone and judged again; what cannot be undone (a block, a script that has the whole node) has its further writes refused.
 
 use std::rc::Rc;
 
@@ -30,6 +31,8 @@ pub struct ScriptSlots {
     routing: Routing,
     /// Of its declared keys, or else of the first one that it has touched.
     slot: Option<u16>,
+    /// Of its latest write.
+    written: Option<u16>,
     pub may_cross: bool,
 }
 
@@ -195,7 +198,13 @@ impl Shard {
     }
 
     pub(in crate::shard) fn script_slots(&self, first_key: Option<&[u8]>, routing: Routing) -> ScriptSlots {
-        ScriptSlots { view: self.cluster.view.clone(), routing, slot: first_key.map(slot_of), may_cross: false }
+        ScriptSlots {
+            view: self.cluster.view.clone(),
+            routing,
+            slot: first_key.map(slot_of),
+            written: None,
+            may_cross: false,
+        }
     }
 
     /// A command that a script calls, with its keys at hand.
@@ -205,6 +214,7 @@ impl Shard {
             self.decide(&script.view, demand, script.routing, std::iter::once(used))?;
             if command.flags.has(Flags::WRITE) {
                 self.check_not_lost(demand)?;
+                script.written = demand.slot.or(script.written);
             }
             Ok(demand.slot)
         });
@@ -212,6 +222,11 @@ impl Shard {
             Some(slot) if !script.may_cross && *script.slot.get_or_insert(slot) != slot => Err(OTHER_SLOT),
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Whether the slot that a suspended script has written to is gone meanwhile.
+    pub(in crate::shard) fn has_lost_slot_of(&self, script: &ScriptSlots) -> bool {
+        script.written.is_some_and(|slot| !self.cluster.view.takes_writes(slot))
     }
 
     // For all of them

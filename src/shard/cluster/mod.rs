@@ -1,7 +1,7 @@
 //! What a core does in cluster mode: redirection (`route.rs` decides, `checks.rs` asks), removing the keys of slots, and pub/sub over nodes.
 //!
 //! Guarantees
-//! - no write is acknowledged into a slot that this core knows to be another node's
+//! - no write runs in a slot that this core knows to be another node's
 //! - what comes from the primary's stream or from the node's files is never redirected
 //! - nobody stays blocked on, or subscribed to, a slot that is gone
 //!

@@ -89,7 +89,7 @@ pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
 
 pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
-    let (owner, author) = (call.slots().core_of(slot), (call.here(|shard, _| shard.id), call.socket));
+    let (owner, author) = (call.slots().core_of(slot), call.sender);
     let step = move |shard: &mut Shard, io: &mut ShardIo| {
         if shard.data.importing.contains(slot) {
             shard.fail_imports(io);

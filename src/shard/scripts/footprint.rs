@@ -116,6 +116,10 @@ impl Footprint {
         self.untold_bytes > SCRIPT_UNTOLD_BYTES || self.keys.len() > SCRIPT_KEYS || self.fetches.len() >= SCRIPT_FETCHES
     }
 
+    pub fn can_roll_back(&self) -> bool {
+        !self.has_everything
+    }
+
     pub fn holds_anything(&self) -> bool {
         self.has_everything || !self.keys.is_empty()
     }

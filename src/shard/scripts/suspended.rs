@@ -145,6 +145,10 @@ impl Shard {
             attempt.run.kill();
             attempt.is_calling = false;
         }
+        let footprint = &attempt.footprint;
+        if footprint.can_roll_back() && footprint.slots.as_ref().is_some_and(|slots| self.has_lost_slot_of(slots)) {
+            return self.restart(io, attempt);
+        }
         self.metrics.begin_command();
         self.advance(io, &job.invocation, attempt)
     }

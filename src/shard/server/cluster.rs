@@ -39,7 +39,7 @@ pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         }
         "getkeysinslot" => keys_in_slot(&call).await,
         "slot-stats" => super::slot_stats::slot_stats(&call).await,
-        _ if !config.cluster_enabled => describe_cores(&call, name),
+        _ if !config.cluster_enabled => describe_cores(&call, name).await,
         "reset" | "replicate" => change_shard(&call, name).await,
         _ => ask_machine(&call, name).await,
     }
@@ -54,7 +54,7 @@ pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, 
         name,
         args: call.args().to_owned(),
         proto: call.proto,
-        viewer: viewer(call),
+        viewer: viewer(call).await,
         has_keys: has_keys(call, name).await?,
         from_primary: call.applied,
         holds_locks: call.locked,
@@ -138,20 +138,22 @@ fn parse_slot(args: &Args<'_>) -> Result<u16, Error> {
     u16::try_from(int(args.get(2))?).ok().filter(|slot| *slot < SLOTS).ok_or(INVALID_SLOT)
 }
 
-fn viewer(call: &Call) -> Viewer {
-    call.here(|shard, _| {
-        let local = shard.clients.get(call.socket).and_then(|client| client.about.ends.local);
+async fn viewer(call: &Call) -> Viewer {
+    let ((core, socket), uses_tls) = (call.sender, call.routing.has(Routing::TLS));
+    let viewer = call.on(core, move |shard, _| {
+        let local = shard.clients.get(socket).and_then(|client| client.about.ends.local);
         let core_port = shard.config.core_port(shard.id as u32).filter(|_| shard.config.core_endpoints);
         Viewer {
-            uses_tls: call.routing.has(Routing::TLS),
+            uses_tls,
             local_ip: local.map(|local| local.ip().to_canonical()),
             core: local.is_some_and(|local| Some(local.port()) == core_port).then_some(shard.id),
         }
-    })
+    });
+    viewer.await.unwrap_or_default()
 }
 
-fn describe_cores(call: &Call, name: &str) -> Result<Out, Error> {
-    let local_ip = viewer(call).local_ip;
+async fn describe_cores(call: &Call, name: &str) -> Result<Out, Error> {
+    let local_ip = viewer(call).await.local_ip;
     let view = call.here(|shard, _| shard.cluster_view(local_ip));
     written(call.proto, |out| {
         match name {
