@@ -79,7 +79,10 @@ pub const COMMANDS: &[Command] = &[
             migration("getslotmigrations", 2)
                 .about("9.0.0", BY_JOBS, "Lists running and recent slot migrations.")
                 .tips(&[RANDOM]),
-            cluster("info", 2).about("3.0.0", CONSTANT, "Describes the state of the cluster.").tips(&[RANDOM]),
+            cluster("info", 2)
+                .flags(Flags::LOADING)
+                .about("3.0.0", CONSTANT, "Describes the state of the cluster.")
+                .tips(&[RANDOM]),
             cluster("keyslot", 3)
                 .about("3.0.0", "O(N) where N is the length of the key.", "Returns the hash slot of a key.")
                 .syntax("key"),
@@ -93,11 +96,13 @@ pub const COMMANDS: &[Command] = &[
             migration("migration", -4)
                 .about("8.4.0", BY_SLOTS, "Begins, lists or cancels atomic imports of hash slots.")
                 .syntax("<IMPORT start-slot end-slot | CANCEL <ID task-id | ALL> | STATUS <ID task-id | ALL>>"),
-            cluster("myid", 2).about("3.0.0", CONSTANT, "Returns the identifier of this node."),
+            cluster("myid", 2).flags(Flags::LOADING).about("3.0.0", CONSTANT, "Returns the identifier of this node."),
             cluster("myshardid", 2)
+                .flags(Flags::LOADING)
                 .about("7.2.0", CONSTANT, "Returns the identifier of this node's shard.")
                 .tips(&[RANDOM]),
             cluster("nodes", 2)
+                .flags(Flags::LOADING)
                 .about("3.0.0", BY_NODES, "Lists the nodes in the format of the configuration file.")
                 .tips(&[RANDOM]),
             admin("replicas", 3)

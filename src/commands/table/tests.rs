@@ -10,7 +10,10 @@ const CHANGED: &[(&str, &str, &str)] = &[
     // Asking for the keys of a command line of one word became possible, if pointless.
     ("command|getkeys", "arity", "-3"),
     ("command|getkeysandflags", "arity", "-3"),
-    // CLUSTER SLOTS and SHARDS answer while the data set loads.
+    // These answer while the data set loads; the first three only in later versions.
+    ("cluster|info", "flags", "loading,stale"),
+    ("cluster|myid", "flags", "loading,stale"),
+    ("cluster|nodes", "flags", "loading,stale"),
     ("cluster|shards", "flags", "loading,stale"),
     ("cluster|slots", "flags", "loading,stale"),
     // Hints for cluster proxies were completed or corrected.
