@@ -196,11 +196,19 @@ impl Shard {
         {
             hot_keys.record(command, args, Cost { nanoseconds, bytes: request_bytes + reply_bytes });
         }
-        if self.metrics.slots.is_on() && !client.session.modes.applies {
-            self.count_for_slot(command, args, Usage { nanoseconds, bytes_in: request_bytes, bytes_out: reply_bytes });
+        if self.metrics.slots.is_on() {
+            let bytes_out = if client.session.modes.applies { 0 } else { reply_bytes };
+            self.count_for_slot(command, args, Usage { nanoseconds, bytes_in: request_bytes, bytes_out });
         }
         let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };
         self.metrics.latency.observe(event, now_s, nanoseconds / 1_000_000);
+    }
+
+    /// Counts a command of the primary's stream that has come without a client.
+    #[cold]
+    pub(super) fn count_applied_for_slot(&mut self, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
+        let usage = Usage { nanoseconds, bytes_in: args.request_bytes() as u64, bytes_out: 0 };
+        self.count_for_slot(self.commands.get(id), args, usage);
     }
 
     /// What a write propagates is estimated by its request: measuring it would cost every write.

@@ -420,6 +420,9 @@ impl Shard {
         if from == self.shared.shards() {
             // A client's core counts the commands that it has sent on; the replication executor has no figures of commands.
             self.metrics.record(call.id, &response);
+            if self.metrics.slots.is_on() {
+                self.count_applied_for_slot(call.id, args, response.nanoseconds);
+            }
         }
         response
     }

@@ -47,7 +47,7 @@ fn a_scan_passes_every_node_and_core() {
 
 #[test]
 fn slots_are_measured_over_all_cores() {
-    let cluster = Cluster::start(&[Kind::Basalt(3)], &[], &[]);
+    let cluster = Cluster::start(&[Kind::Basalt(3)], &[Kind::Basalt(2)], &[]);
     let node = &cluster.nodes[0];
     let stats = |query: &str, metric: &str| -> Vec<(i64, i64)> {
         let rows = node.conn().ok(&format!("CLUSTER SLOT-STATS {query}")).items();
@@ -55,13 +55,17 @@ fn slots_are_measured_over_all_cores() {
     };
     let mut conns = [(); 3].map(|()| node.conn());
     assert!(conns[0].cmd("CLUSTER SLOT-STATS ORDERBY cpu-usec").is_error());
-    node.set("cluster-slot-stats-enabled", "yes");
+    cluster.nodes.iter().for_each(|node| node.set("cluster-slot-stats-enabled", "yes"));
     for conn in &mut conns {
         conn.ok("SET a 1");
     }
     conns[0].ok("GET b");
     assert_eq!(stats("ORDERBY network-bytes-in LIMIT 3", "network-bytes-in"), [(15495, 81), (3300, 20), (0, 0)]);
-    assert_eq!(stats("SLOTSRANGE 15495 15495", "network-bytes-out"), [(15495, 15)]);
+    assert_eq!(stats("SLOTSRANGE 15495 15495", "network-bytes-out"), [(15495, 15 + 81)]);
+    wait_until("the replica counts what it applies", || {
+        let rows = cluster.nodes[1].conn().ok("CLUSTER SLOT-STATS SLOTSRANGE 15495 15495").items();
+        rows[0].items()[1].get("network-bytes-in").unwrap().int() == 81
+    });
 
     // Slots that share a segment, and one that has several.
     let mut counts = BTreeMap::from([(15495, 5001)]);

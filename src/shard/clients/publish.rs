@@ -346,7 +346,8 @@ impl Shard {
             });
         }
         self.tell_late(client);
-        self.book(client, id, args, started);
+        // The number of receivers may not be known yet.
+        self.book(client, id, args, started, ":0\r\n".len());
     }
 
     /// Publishes without waiting for anybody; how many receive it, where other cores are believed to have the subscribers that they

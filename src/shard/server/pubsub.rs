@@ -182,7 +182,7 @@ impl Shard {
         let mut out = Out::default();
         self.join(client, kind, &names, &mut out);
         self.confirm(client, &out);
-        self.book(client, id, args, started);
+        self.book(client, id, args, started, out.len());
     }
 
     /// Subscribes a client and writes what confirms it.
@@ -202,7 +202,7 @@ impl Shard {
         let left = self.end_subscriptions(client, kind, args, &mut out);
         if self.shared.shards() == 1 || left.is_empty() {
             self.confirm(client, &out);
-            return self.book(client, id, args, started);
+            return self.book(client, id, args, started, out.len());
         }
         self.start_call(client, id, args, move |call| async move {
             announce(&call, kind, left, Change::Left).await;
@@ -253,12 +253,18 @@ impl Shard {
         Out::default()
     }
 
-    pub(in crate::shard) fn book(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>, started: u64) {
+    pub(in crate::shard) fn book(
+        &mut self,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        started: u64,
+        reply_bytes: usize,
+    ) {
         let nanoseconds = self.metrics.nanoseconds_since(started);
         self.metrics.stats.record_call(id.index(), nanoseconds, CallResult::Ok);
         if self.metrics.observes(nanoseconds) {
-            // Confirmations and the number of receivers are not measured: they may be written later.
-            self.observe(client, id, args, nanoseconds, 0);
+            self.observe(client, id, args, nanoseconds, reply_bytes);
         }
     }
 
