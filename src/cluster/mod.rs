@@ -47,6 +47,8 @@ use wire::Address;
 const ROUND_MS: u64 = 1000;
 /// A restarted primary serves only after this time, in which it learns whether it has been replaced.
 const START_DELAY_MS: u64 = 2000;
+/// Redis looks for silent nodes ten times a second, so a smaller `cluster-node-timeout` works there as this one does.
+const MIN_NODE_TIMEOUT_MS: u64 = 100;
 
 pub struct Cluster {
     config: Config,
@@ -271,7 +273,7 @@ impl Cluster {
     }
 
     fn node_timeout(&self) -> u64 {
-        self.config.cluster_node_timeout
+        self.config.cluster_node_timeout.max(MIN_NODE_TIMEOUT_MS)
     }
 
     /// Notes a change that nodes.conf does not record.

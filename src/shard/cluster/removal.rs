@@ -5,12 +5,15 @@
 //! - replicas and the append-only file get a DEL for each, which every version of Redis understands
 //! - the background removal rests while clients are paused, and holds no lock then
 //! - if a slot takes writes again before it is empty, the lock is kept until it is: no later write is removed
+//!
+//! A replica that takes over before the removal has ended keeps the remaining keys until CLUSTER FLUSHSLOT. It cannot tell them from those of a slot that
+//! a Redis primary was importing, of which it may have the only copy.
 
 use std::rc::Rc;
 
 use tracing::info;
 
-use crate::commands::Error;
+use crate::commands::{Error, options};
 use crate::keyspace::EventClass;
 use crate::resp::Out;
 use crate::runtime::Core;
@@ -20,9 +23,8 @@ use crate::shard::limits::REMOVED_A_STEP;
 use crate::shard::role::Role;
 use crate::shard::transactions::cross_core::Waiter;
 use crate::shard::{Shard, ShardIo};
-use crate::slots::{SLOTS, SlotSet};
+use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode, Ticket};
-use crate::types::numbers::parse_i64;
 
 /// Looking for a slot's keys costs about as much as removing this many.
 const KEYS_A_LOOK: usize = 8;
@@ -79,8 +81,7 @@ pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
 /// CLUSTER FLUSHSLOT slot [SYNC|ASYNC]. Atomic like FLUSHDB, and large values are freed in the background either way.
 pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
     let args = call.args();
-    let slot = parse_i64(args.get(2)).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
-    let slot = slot.ok_or(Error::text("ERR Invalid or out of range slot"))?;
+    let slot = options::slot(args.get(2))?;
     if args.len() > 4 || args.len() == 4 && !args.is(3, "sync") && !args.is(3, "async") {
         return Err(Error::Syntax);
     }
