@@ -45,6 +45,8 @@ pub enum Event<'a> {
     Loaded(&'a SlotSet),
     /// An atomic migration has brought these slots here: the node takes them under a new epoch.
     ClaimSlots(&'a SlotSet),
+    /// An atomic migration of these slots to another node begins.
+    Exporting(&'a SlotSet),
     /// The process is to end: a primary hands its slots to a replica. Always answered by [`Action::MayLeave`].
     Leave,
 }

@@ -15,6 +15,7 @@ mod election;
 mod failure;
 mod gossip;
 mod handover;
+mod imports;
 mod interface;
 mod limits;
 mod membership;
@@ -56,6 +57,7 @@ pub struct Cluster {
     current_epoch: u64,
     /// This node's, or on a replica its primary's.
     open_slots: OpenSlots,
+    fresh_imports: Vec<imports::FreshImport>,
     /// The blacklist: nodes that gossip must not bring back, and until when.
     forgotten: BTreeMap<NodeId, u64>,
     bus: bus::Bus,
@@ -118,6 +120,7 @@ impl Cluster {
             table: Table::new(myself),
             current_epoch: 0,
             open_slots: OpenSlots::new(),
+            fresh_imports: Vec::new(),
             forgotten: BTreeMap::new(),
             bus: bus::Bus::default(),
             state: failure::State::default(),
@@ -205,7 +208,8 @@ impl Cluster {
                 }
             }
             Event::Loaded(slots) => self.reconcile_with_data(slots),
-            Event::ClaimSlots(slots) => self.claim_slots(slots),
+            Event::ClaimSlots(slots) => self.claim_import(slots),
+            Event::Exporting(slots) => self.forget_imports(slots),
             Event::Leave => self.leave(),
         }
         self.settle();

@@ -117,7 +117,11 @@ impl Cluster {
             self.changed();
         }
         let head = self.table.head(MYSELF);
-        let lost = self.transfer_slots(key, epoch, slots);
+        let contested = self.contested_imports(key, slots);
+        let lost = self.transfer_slots(key, epoch, &slots.without(&contested));
+        if !contested.is_empty() {
+            self.outbid(key);
+        }
         if !lost.is_empty() {
             self.shard_lost_slots(key);
             if self.myself().is_primary() {

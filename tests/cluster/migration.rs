@@ -307,3 +307,25 @@ fn a_hostile_source_fails_its_import_and_nothing_else() {
         assert_eq!((tagged_keys(target), conn.ok("DBSIZE").int()), (0, 1), "{input}");
     }
 }
+
+#[test]
+fn two_nodes_hand_slots_to_each_other_at_once() {
+    let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[], &[]);
+    let mut conns = [0, 1].map(|n| cluster.nodes[n].conn());
+    for (n, conn) in conns.iter_mut().enumerate() {
+        let slot = slot_of(cluster.key_of(n).as_bytes());
+        conn.ok(&format!("SET {} {n}", cluster.key_of(n)));
+        conn.ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        conn.ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.ids[1 - n]));
+        await_state(&cluster.nodes[n], "waiting-to-pause");
+    }
+    // Both claim before either hears of the other's claim.
+    for command in ["DEBUG DROP-CLUSTER-PACKET-FILTER -2", "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"] {
+        conns.iter_mut().for_each(|conn| drop(conn.ok(command)));
+    }
+    let get = |conn: &mut Conn, n| conn.cmd(&format!("GET {}", cluster.key_of(n))).text();
+    wait_until("both have claimed", || (0..2).all(|n| get(&mut conns[1 - n], n) == n.to_string()));
+    conns.iter_mut().for_each(|conn| drop(conn.ok("DEBUG DROP-CLUSTER-PACKET-FILTER -1")));
+    wait_until("both have let go", || (0..2).all(|n| get(&mut conns[n], n).starts_with("MOVED")));
+    (0..2).for_each(|n| assert_eq!(get(&mut conns[1 - n], n), n.to_string()));
+}

@@ -1,0 +1,69 @@
+//! The claim that ends an atomic migration, until the source has accepted it.
+//!
+//! The source may take a new epoch at the same moment, as when it imports other slots. Its heartbeats still list the slots that it has handed over, and would
+//! win them back. So for one node timeout, during which the source is certain to be paused, the target answers such a claim with a still greater epoch.
+
+use tracing::info;
+
+use super::Cluster;
+use super::node::NodeId;
+use super::ranges::Ranges;
+use super::table::{Key, MYSELF};
+use crate::slots::SlotSet;
+
+/// No two have a slot in common, which bounds their number.
+pub struct FreshImport {
+    source: NodeId,
+    slots: SlotSet,
+    until_ms: u64,
+}
+
+impl Cluster {
+    pub(super) fn claim_import(&mut self, slots: &SlotSet) {
+        let source = slots.iter().next().and_then(|slot| self.table.owner(slot)).filter(|key| *key != MYSELF);
+        self.forget_imports(slots);
+        self.claim_slots(slots);
+        if let Some(key) = source {
+            let until_ms = self.now() + self.node_timeout();
+            self.fresh_imports.push(FreshImport { source: self.table[key].id, slots: slots.clone(), until_ms });
+            // The answer shows whether it has accepted the claim.
+            self.ping(key, Vec::new());
+        }
+    }
+
+    pub(super) fn forget_imports(&mut self, slots: &SlotSet) {
+        self.fresh_imports.retain(|import| !import.slots.iter().any(|slot| slots.contains(slot)));
+    }
+
+    /// To be called before a claim of that node is weighed. Returns the slots that it cannot have.
+    pub(super) fn contested_imports(&mut self, key: Key, claimed: &Ranges) -> Ranges {
+        let (id, now_ms, mut contested) = (self.table[key].id, self.now(), Ranges::default());
+        let is_contested = |slot: &u16| {
+            claimed.contains(*slot) && self.table.owner(*slot) == Some(MYSELF) && !self.open_slots.contains_key(slot)
+        };
+        self.fresh_imports.retain(|import| {
+            import.until_ms > now_ms && (import.source != id || import.slots.iter().any(|slot| is_contested(&slot)))
+        });
+        for import in self.fresh_imports.iter().filter(|import| import.source == id) {
+            import.slots.iter().filter(is_contested).for_each(|slot| contested.insert(slot));
+        }
+        contested
+    }
+
+    /// Takes an epoch above the source's, unless this node has one.
+    pub(super) fn outbid(&mut self, source: Key) {
+        if self.table[source].config_epoch < self.myself().config_epoch {
+            return;
+        }
+        // Two nodes that import from each other must not keep choosing the same epoch.
+        if self.myself().id > self.table[source].id {
+            self.next_epoch();
+        }
+        self.table[MYSELF].config_epoch = self.next_epoch();
+        info!(
+            "Node {} still claims slots that it has handed over: configEpoch set to {}",
+            self.table[source], self.current_epoch
+        );
+        self.announce();
+    }
+}
