@@ -329,3 +329,16 @@ fn two_nodes_hand_slots_to_each_other_at_once() {
     wait_until("both have let go", || (0..2).all(|n| get(&mut conns[n], n).starts_with("MOVED")));
     (0..2).for_each(|n| assert_eq!(get(&mut conns[1 - n], n), n.to_string()));
 }
+
+#[test]
+fn a_target_that_cannot_save_its_claim_does_not_get_the_slots() {
+    let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[], &[]);
+    cluster.nodes[0].conn().ok("SET b 1");
+    let file = cluster.nodes[1].server().dir().join("nodes.conf");
+    wait_until("something is in the file's way", || {
+        std::fs::remove_file(&file).and_then(|()| std::fs::create_dir(&file)).is_ok()
+    });
+    begin(&cluster, 0);
+    await_failure(&cluster.nodes[1], "cannot be saved");
+    assert_eq!(cluster.nodes[0].conn().ok("INCR b").int(), 2);
+}

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - cores get a new topology first, then the role that goes with it; only then do paused writes go on
-//! - other nodes hear of a change when it is on disk and in force here, or after [`MAX_HOLD_MS`]; a vote always waits for the disk
+//! - other nodes hear of a change when it is on disk and in force here, or after [`MAX_HOLD_MS`] (of imported slots: a quarter of the node timeout);
+//!   a vote always waits for the disk
 //! - a command is answered when every core goes by what it has changed, and that is on disk
 //! - the bus begins when the node's files are loaded
 
@@ -71,6 +72,8 @@ pub struct ClusterSide {
     /// Actions that wait, by the invariants above.
     held: Vec<Action>,
     bus_held_since_ms: Option<u64>,
+    /// The limit of the present hold, or of the next.
+    hold_ms: u64,
     /// One for each client at most.
     replies: Vec<HeldReply>,
 }
@@ -119,6 +122,7 @@ impl ClusterSide {
             paused_at: None,
             held: Vec::new(),
             bus_held_since_ms: None,
+            hold_ms: MAX_HOLD_MS,
             replies: Vec::new(),
         };
         side.announce_cores(config, &SlotMap::even(shards));
@@ -135,7 +139,7 @@ impl ClusterSide {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let hold_ends_ms = self.bus_held_since_ms.map_or(u64::MAX, |since_ms| since_ms + MAX_HOLD_MS);
+        let hold_ends_ms = self.bus_held_since_ms.map_or(u64::MAX, |since_ms| since_ms + self.hold_ms);
         let after_ms = self.machine.wakes_at().min(hold_ends_ms).saturating_sub(self.started.1);
         self.started.0.checked_add(Duration::from_millis(after_ms)).filter(|_| self.loading.is_none())
     }
@@ -255,8 +259,11 @@ impl ClusterSide {
         let are_cores_behind = self.unconfirmed > 0 || self.is_changing_role;
         let is_behind = are_cores_behind || self.file.is_behind();
         let since_ms = self.bus_held_since_ms.unwrap_or(now_ms);
-        let holds_bus = is_behind && now_ms < since_ms + MAX_HOLD_MS;
+        let holds_bus = is_behind && now_ms < since_ms + self.hold_ms;
         self.bus_held_since_ms = holds_bus.then_some(since_ms);
+        if !holds_bus {
+            self.hold_ms = MAX_HOLD_MS;
+        }
         let is_due = |action: &mut Action| match action {
             Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } => !holds_bus,
             Action::PauseWrites | Action::ResumeWrites => !are_cores_behind,

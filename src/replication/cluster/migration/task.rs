@@ -91,10 +91,13 @@ impl Replication {
     fn finish_awaited(&mut self, task: &mut Task, now_ms: u64) {
         let Some((phase, pieces)) = &mut task.awaited else { return };
         *pieces -= self.migrations.done.extract_if(.., |done| *done == task.id).count();
-        let awaits_disk =
-            *phase == Phase::Reclaiming && self.cluster.as_ref().is_some_and(|cluster| cluster.file.is_behind());
+        let Some(file) = self.cluster.as_ref().map(|cluster| &cluster.file) else { return };
+        let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.is_behind();
         if *pieces == 0 && !awaits_disk && self.jobs_are_current() {
-            if *phase == task.job.phase() {
+            // After a restart without its claim, the target would remove keys that the source no longer has.
+            if let (Phase::ReplicatingSnapshot | Phase::ReplicatingRest, Some(error)) = (*phase, file.error()) {
+                task.job.handle(Input::Fail(format!("The cluster config file cannot be saved: {error}")), now_ms);
+            } else if *phase == task.job.phase() {
                 task.job.handle(Input::Done, now_ms);
             }
             task.awaited = None;
@@ -118,12 +121,19 @@ impl Replication {
                     task.awaited = Some((phase, 1));
                 }
                 Step::Replicate { timeout_ms } => {
+                    if let (Phase::ReplicatingSnapshot, Some(cluster)) = (phase, &mut self.cluster) {
+                        // A trial: will the claim be saved?
+                        cluster.file.mark_stale();
+                        io.tick_again();
+                    }
                     task.awaited = Some((phase, self.await_copies(io, task.id, timeout_ms)))
                 }
                 Step::Claim => {
                     if let Some(cluster) = &mut self.cluster {
                         cluster.tell(cluster::Event::ClaimSlots(&task.job.slots));
                         cluster.note_changes();
+                        // The source drops the keys when it hears of the claim, so that waits longer for the disk.
+                        cluster.hold_ms = cluster.hold_ms.max(self.config.cluster_node_timeout / 4);
                     }
                     task.awaited = Some((phase, 0));
                     io.tick_again();
