@@ -134,6 +134,10 @@ fn denied_key(selector: &Selector, command: &Command, args: &Args<'_>) -> Option
     if selector.all_keys {
         return None;
     }
+    // The writes that follow on such a connection are not checked one by one.
+    if command.name == "syncslots" && !selector.allows_every_key(WRITE) {
+        return Some(0);
+    }
     // Arguments in which no keys can be found are the handler's to refuse.
     let mut keys = keys::keys(command, args).ok()?;
     keys.find(|(index, access)| !selector.allows_key(args.get(*index), permissions_for(*access)))
@@ -163,9 +167,8 @@ fn denied_database(allowed: &BTreeSet<usize>, command: &Command, request: &Reque
     let is_denied = |index: &usize| database(usize::MAX, args.get(*index)).is_ok_and(|db| !allowed.contains(&db));
     match command.name {
         "select" | "swapdb" => (1..args.len()).find(is_denied),
-        "flushall" => Some(0),
-        // These subcommands of CLUSTER read database 0, whichever is selected.
-        "getkeysinslot" | "countkeysinslot" if !allowed.contains(&0) => Some(0),
+        "flushall" | "flushslot" | "trimslots" | "syncslots" | "migrateslots" => Some(0),
+        "getkeysinslot" | "countkeysinslot" if !allowed.contains(&request.database) => Some(0),
         _ if !allowed.contains(&request.database) && uses_database(command) => Some(0),
         "move" => Some(2).filter(is_denied),
         "copy" if !allowed.contains(&generic::copied_to(args, request.database)) => Some(0),

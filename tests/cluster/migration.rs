@@ -342,3 +342,19 @@ fn a_target_that_cannot_save_its_claim_does_not_get_the_slots() {
     await_failure(&cluster.nodes[1], "cannot be saved");
     assert_eq!(cluster.nodes[0].conn().ok("INCR b").int(), 2);
 }
+
+#[test]
+fn slot_commands_do_not_reach_beyond_a_users_keys_and_databases() {
+    let node = crate::support::start_node(Kind::Basalt(1), &[("cluster-databases", "2")]);
+    let mut conn = node.conn();
+    for command in ["ACL SETUSER keys on nopass +@all ~own:*", "ACL SETUSER db on nopass +@all ~* db=0", "SELECT 1"] {
+        conn.ok(command);
+    }
+    for (user, command) in [("keys", "SYNCSLOTS ESTABLISH"), ("db", "SYNCSLOTS ESTABLISH"), ("db", "GETKEYSINSLOT 0 1")]
+    {
+        conn.ok(&format!("AUTH {user} any"));
+        assert!(conn.cmd(&format!("CLUSTER {command}")).text().starts_with("NOPERM"), "{user}: {command}");
+    }
+    conn.ok("SELECT 0");
+    assert!(conn.cmd("TRIMSLOTS RANGES 1 0 0").text().starts_with("NOPERM"));
+}
