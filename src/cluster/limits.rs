@@ -4,8 +4,8 @@
 pub const MAX_NODES: usize = 16384;
 /// Handshakes in progress. Further MEET messages are ignored, which their senders repeat; CLUSTER MEET fails.
 pub const MAX_HANDSHAKES: usize = 2048;
-/// Incoming links whose node is not known. The oldest is closed for a new one.
-pub const MAX_UNIDENTIFIED_LINKS: usize = 4096;
+/// Incoming links whose node is not known. The oldest is closed for a new one. Well below the driver's limit of all links, or they would keep members out.
+pub const MAX_UNIDENTIFIED_LINKS: usize = 1024;
 /// Entries of the blacklist. The one that expires first is dropped for a new one.
 pub const MAX_FORGOTTEN: usize = 4096;
 /// A frame with a published message, from a known node. A longer one closes the link.

@@ -26,6 +26,8 @@ const RESOLVED: u32 = 19;
 pub const MAX_LINKS: usize = 4096;
 /// What `cluster-link-sendbuf-limit 0` stands for.
 const DEFAULT_SEND_LIMIT_BYTES: usize = 1 << 30;
+/// The limit of an incoming link, which carries only answers: anyone can send PINGs and not read.
+const MAX_UNSENT_ANSWER_BYTES: usize = 8 << 20;
 /// For the TLS handshake of an incoming link.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -191,7 +193,8 @@ impl Bus {
     }
 
     fn overflows(&self, link: LinkId) -> bool {
-        self.pending_bytes(link) > self.send_limit_bytes
+        let bytes = self.pending_bytes(link);
+        bytes > self.send_limit_bytes || matches!(link, LinkId::Incoming(_)) && bytes > MAX_UNSENT_ANSWER_BYTES
     }
 
     /// Closes a link; the event for the machine, if that knows it.
