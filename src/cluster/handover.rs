@@ -156,6 +156,10 @@ impl Cluster {
         }
     }
 
+    pub(super) fn stay(&mut self) {
+        self.handover.leaving = None;
+    }
+
     fn successor(&self) -> Option<Key> {
         let Some(Leaving::Waiting { successor, .. }) = &self.handover.leaving else { return None };
         self.table.find(successor)

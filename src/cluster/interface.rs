@@ -49,6 +49,8 @@ pub enum Event<'a> {
     Exporting(&'a SlotSet),
     /// The process is to end: a primary hands its slots to a replica. Always answered by [`Action::MayLeave`].
     Leave,
+    /// The shutdown is called off. A failover that has begun goes on.
+    Stay,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

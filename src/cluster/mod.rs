@@ -211,6 +211,7 @@ impl Cluster {
             Event::ClaimSlots(slots) => self.claim_import(slots),
             Event::Exporting(slots) => self.forget_imports(slots),
             Event::Leave => self.leave(),
+            Event::Stay => self.stay(),
         }
         self.settle();
     }

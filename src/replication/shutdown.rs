@@ -230,6 +230,9 @@ impl Replication {
             self.release_stream(io);
         }
         self.primary.machine.stay();
+        if let Some(cluster) = &mut self.cluster {
+            cluster.stay();
+        }
         // As a cut, for the one that holds them up may still be to come.
         self.barrier(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: false }, Box::new(|_, _, _| ()));
         answers.into_iter().for_each(|answer| answer.send(io, false));

@@ -166,6 +166,10 @@ impl ClusterSide {
         self.loading.is_none().then(|| self.tell(Event::Leave)).is_some()
     }
 
+    pub(super) fn stay(&mut self) {
+        self.tell(Event::Stay);
+    }
+
     pub(super) fn role_changed(&mut self) {
         self.is_changing_role = false;
     }
