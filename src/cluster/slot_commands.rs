@@ -7,9 +7,9 @@ use super::node::Direction;
 use super::ranges::Ranges;
 use super::table::{Key, MYSELF};
 use super::{Cluster, Request};
+use crate::commands::options::slot as parse_slot;
 use crate::commands::{Error, Outcome};
 use crate::resp::Args;
-use crate::slots::SLOTS;
 use crate::types::numbers::parse_i64;
 
 const INVALID_ACTION: Error =
@@ -110,11 +110,6 @@ impl Cluster {
             self.shard_lost_slots(owner);
         }
     }
-}
-
-fn parse_slot(word: &[u8]) -> Result<u16, Error> {
-    let slot = parse_i64(word).and_then(|slot| u16::try_from(slot).ok());
-    slot.filter(|slot| *slot < SLOTS).ok_or(Error::text("ERR Invalid or out of range slot"))
 }
 
 /// The slots or ranges in the arguments. `objection` says what is wrong with a slot.

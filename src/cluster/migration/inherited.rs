@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use super::requests::slot;
 use super::status::ranges_text;
+use crate::commands::options::slot;
 use crate::resp::Args;
 use crate::slots::SlotSet;
 

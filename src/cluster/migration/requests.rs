@@ -2,9 +2,10 @@
 
 use std::ops::RangeInclusive;
 
+use crate::commands::options::{int, slot};
 use crate::commands::{Error, Outcome, clipped};
 use crate::resp::{Args, write_command};
-use crate::slots::{NodeIndex, SLOTS, SlotSet, Topology};
+use crate::slots::{NodeIndex, SlotSet, Topology};
 use crate::types::numbers::parse_i64;
 
 /// The length of a node's ID and of a job's name.
@@ -119,7 +120,7 @@ pub fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
     if !args.is(1, "ranges") {
         return Err(Error::text("ERR missing ranges argument"));
     }
-    let count = crate::commands::options::int(args.get(2))?;
+    let count = int(args.get(2))?;
     if count.checked_mul(2) != Some(args.len() as i64 - 3) {
         return Err(Error::text("ERR invalid number of ranges"));
     }
@@ -162,11 +163,6 @@ fn may_begin(topology: &Topology) -> Outcome {
 
 fn find_node(topology: &Topology, id: &[u8]) -> Option<NodeIndex> {
     topology.nodes.iter().position(|node| node.id.as_bytes() == id)?.try_into().ok()
-}
-
-pub(super) fn slot(word: &[u8]) -> Result<u16, Error> {
-    let number = parse_i64(word).and_then(|number| u16::try_from(number).ok());
-    number.filter(|slot| *slot < SLOTS).ok_or(Error::text("ERR Invalid or out of range slot"))
 }
 
 /// Valkey's form: the numbers behind the keyword at `at`, which is moved behind them.

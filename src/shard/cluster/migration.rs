@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::drop_slots;
+use super::{NOT_ENABLED, drop_slots};
 use crate::cluster::migration::{self, OUT_OF_MEMORY, Part, Wanted, Word, requests};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome, clipped};
@@ -27,8 +27,6 @@ const RETRY: Duration = Duration::from_millis(1);
 const EVICTION_PATIENCE: Duration = Duration::from_secs(1);
 /// How often the importing slots are named in the journal, for replicas and files that have begun since.
 const NOTE_INTERVAL_MS: u64 = 1000;
-
-const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
 
 /// From the replication executor. `task` comes back in the [`Report`].
 pub enum MigrationOrder {

@@ -21,9 +21,12 @@ pub use pubsub::{BusDeliveries, BusMessages};
 pub use removal::{drop_slots, flush_slot};
 
 use super::{Shard, ShardIo};
+use crate::commands::Error;
 use crate::runtime::SocketId;
 use crate::session::client::PauseReason;
 use crate::slots::Topology;
+
+pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
 
 #[derive(Default)]
 pub(super) struct ClusterPart {

@@ -75,7 +75,9 @@ impl Shard {
                 client.about.follows_redirects |= (2..args.len()).any(|at| args.is(at, "redirect"));
                 writer.ok();
             }
-            "asking" if !(self.gates.cluster || self.config.core_endpoints) => return Err(super::cluster::NOT_ENABLED),
+            "asking" if !(self.gates.cluster || self.config.core_endpoints) => {
+                return Err(crate::shard::cluster::NOT_ENABLED);
+            }
             "asking" => {
                 client.session.asking = !client.session.modes.in_block;
                 writer.ok();

@@ -15,14 +15,13 @@ use crate::observe::cluster_view::{ClusterView, CoreNode};
 use crate::resp::{Args, Out};
 use crate::session::Routing;
 use crate::shard::Shard;
-use crate::shard::cluster::{drop_slots, flush_slot};
+use crate::shard::cluster::{NOT_ENABLED, drop_slots, flush_slot};
 use crate::shard::control::{ClusterCommand, ClusterControl, Control};
 use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
 use crate::shard::role::Role;
 use crate::slots::{self, SLOTS, SlotSet};
 use crate::transaction::locks::{Claims, Mode};
 
-pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
 const INVALID_SLOT: Error = Error::text("ERR Invalid slot");
 const INVALID_SLOT_OR_COUNT: Error = Error::text("ERR Invalid slot or number of keys");
 

@@ -41,7 +41,7 @@ static TAGS: LazyLock<Vec<[u8; 3]>> = LazyLock::new(|| {
 pub async fn cluster_scan(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let (mode, fingerprint) = call.here(|shard, _| (shard.mode(), shard.scan_fingerprint()));
     if mode != Mode::Cluster {
-        return Err(super::cluster::NOT_ENABLED);
+        return Err(crate::shard::cluster::NOT_ENABLED);
     }
     let args = call.args();
     let (options, only) = parse_options(&args)?;
