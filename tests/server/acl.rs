@@ -128,7 +128,7 @@ fn databases() {
 }
 
 #[test]
-fn the_keys_of_a_slot_need_database_0() {
+fn the_keys_of_a_slot_need_the_selected_database() {
     let (_server, mut admin) = node("+@all ~*");
     for command in ["CLUSTER GETKEYSINSLOT 0 1", "CLUSTER COUNTKEYSINSLOT 0"] {
         let dry_run = format!("ACL DRYRUN u {command}");

@@ -26,6 +26,8 @@
 //! - After the grant the source cannot tell whether the target has claimed, so it stays paused, whatever becomes of the link. The target honours a grant
 //!   only for a short time. If that time and one and a half node timeouts pass in a working cluster without news, no claim has reached the majority. The
 //!   source then claims the slots itself, with an epoch above the one that the target may have saved, and resumes.
+//! - The source removes its keys when it hears of the claim. A target that cannot save `nodes.conf` does not ask for the slots, and its claim waits for the
+//!   disk for up to a quarter of the node timeout. If that one write fails or takes longer, and the target dies before it succeeds, only its replicas have the keys.
 //! - Reads are not paused: between the claim and its arrival over the bus, the source may answer with a value that the target has just overwritten.
 
 mod feed;
