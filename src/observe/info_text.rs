@@ -166,6 +166,8 @@ fn memory(text: &mut String, node: &NodeInfo) {
         "mem_clients_slaves": "{}", memory.clients_replicas;
         "mem_clients_normal": "{}", memory.clients_normal;
         "mem_cluster_links": "{}", memory.cluster_links;
+        "mem_cluster_slot_import": "{}", memory.cluster_slot_import;
+        "mem_cluster_slot_export": "{}", memory.cluster_slot_export;
         "mem_aof_buffer": "{}", memory.aof_buffer;
         "mem_allocator": "{}", memory.allocator;
         "active_defrag_running": "0";

@@ -50,6 +50,8 @@ pub struct MemoryInfo {
     pub clients_normal: u64,
     pub clients_replicas: u64,
     pub cluster_links: u64,
+    pub cluster_slot_import: u64,
+    pub cluster_slot_export: u64,
     pub aof_buffer: u64,
     /// The Lua interpreters of all cores, which scripts and functions share.
     pub lua: u64,
@@ -82,6 +84,8 @@ impl MemoryInfo {
             + self.clients_replicas
             + self.clients_normal
             + self.cluster_links
+            + self.cluster_slot_import
+            + self.cluster_slot_export
             + self.aof_buffer
             + tables
     }

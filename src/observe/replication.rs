@@ -24,6 +24,9 @@ pub struct Status {
     /// Connections of the cluster bus, and the bytes that wait to be sent on them.
     pub bus_links: usize,
     pub bus_bytes: usize,
+    /// What slot migrations have received and not run, and what they have still to send.
+    pub slot_import_bytes: usize,
+    pub slot_export_bytes: usize,
     /// The node's files.
     pub files: super::persistence::Figures,
     /// While a shutdown waits for replicas: how long it still may.

@@ -56,6 +56,12 @@ pub fn restore(payload: &[u8], max_bulk_bytes: u64, encodings: &Encodings) -> Re
     decode_value(kind, value, max_bulk_bytes, encodings).map_err(|_| RestoreError::BadFormat)
 }
 
+/// The payload with its checksum, if that is zero. Redis leaves it out in a slot migration, and passes such payloads on to its replicas.
+pub fn add_missing_checksum(payload: &[u8]) -> Option<Vec<u8>> {
+    let summed = payload.strip_suffix(&[0; CRC_BYTES])?;
+    Some([summed, &crc::crc64(summed).to_le_bytes()].concat())
+}
+
 /// Appends version and checksum.
 pub fn seal(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&version.to_le_bytes());

@@ -32,7 +32,7 @@ pub mod value;
 mod writer;
 mod zset;
 
-pub use dump::{RestoreError, checked_content, dump, dump_ref, restore, seal};
+pub use dump::{RestoreError, add_missing_checksum, checked_content, dump, dump_ref, restore, seal};
 pub use error::{Error, Reason};
 pub use large::{LargeWriter, Piece, Pieces, append, is_large, unpacked};
 pub use reader::{FUNCTION, Item, Reader, SIGNATURE_BYTES, has_signature, library_name};

@@ -50,6 +50,8 @@ impl Replication {
         let mut status = self.raw_status();
         if let Some(cluster) = &self.cluster {
             cluster.describe(&mut status);
+            status.slot_import_bytes = self.migrations.received_bytes();
+            status.slot_export_bytes = self.migrations.buffered_bytes();
         }
         self.figures.show(&mut status.counters);
         status

@@ -1,7 +1,7 @@
 //! Atomic slot migration. `BASALT_MIGRATION_KEYS` and `BASALT_MIGRATION_ROUNDS` make the test under writers larger.
 
 use crate::common::conn::encode_into;
-use crate::common::{Conn, Kind, Node, Reply, Rng, info_number, seed, slot_of, wait_until};
+use crate::common::{Conn, Kind, Node, Reply, Rng, info_field, info_number, seed, slot_of, wait_until};
 use crate::support::{Cluster, Router, cluster_info, line_of, repeating};
 
 /// Slots of the first of two primaries, over two of its cores. Keys with the tag `{b}` are among them.
@@ -247,6 +247,37 @@ fn an_interrupted_migration_is_rolled_back() {
     wait_until("it drops the key of its file", || tagged_keys(&cluster.nodes[1]) == 0);
     assert!(cluster.nodes[1].log().contains("import of 4000 slots was interrupted"));
     assert!(!line_of(&cluster.nodes[1], &cluster.ids[1]).contains("-<-"));
+}
+
+#[test]
+fn what_redis_and_valkey_log_of_their_migrations_is_understood() {
+    let mut node = crate::support::start_node(BASALT, &[("appendonly", "yes")]);
+    let dir = node.server().dir().to_owned();
+    node.stop();
+    let mut log = Vec::new();
+    for line in [
+        "CLUSTER SYNCSLOTS ESTABLISH SOURCE s NAME interrupted SLOTSRANGE 7000 8000",
+        "CLUSTER SYNCSLOTS ESTABLISH SOURCE s NAME finished SLOTSRANGE 3000 4000",
+        "CLUSTER SYNCSLOTS ACK",
+        "SET a trimmed",
+        "SET c interrupted",
+        // The string "x", in version 9 and without a checksum.
+        "RESTORE b 0 \x00\x01x\x09\0\0\0\0\0\0\0\0\0",
+        "MULTI",
+        "TRIMSLOTS RANGES 1 15490 15499",
+        "CLUSTER SYNCSLOTS FINISH STATE success NAME finished",
+        "EXEC",
+        "CLUSTER SYNCSLOTS CONF ASM-TASK id:s:t:import:completed:3000-4000",
+    ] {
+        encode_into(&mut log, &line.split(' ').collect::<Vec<_>>());
+    }
+    std::fs::remove_dir_all(dir.join("appendonlydir")).unwrap();
+    std::fs::write(dir.join("appendonly.aof"), log).unwrap();
+    restart(&mut node);
+    wait_until("only the finished import is left", || {
+        info_field(&mut node.conn(), "db0").is_some_and(|line| line.starts_with("keys=1,"))
+    });
+    assert_eq!(tagged_keys(&node), 1);
 }
 
 #[test]

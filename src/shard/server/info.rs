@@ -306,6 +306,8 @@ impl Shard {
             maxmemory_policy: self.config.maxmemory_policy.name(),
             allocator: "mimalloc",
             cluster_links: status.bus_bytes as u64,
+            cluster_slot_import: status.slot_import_bytes as u64,
+            cluster_slot_export: status.slot_export_bytes as u64,
             replication_backlog: status.backlog.map_or(0, |backlog| backlog.bytes as u64),
             replication_buffers: (status.replicas_bytes + status.backlog.map_or(0, |backlog| backlog.bytes)) as u64,
             clients_replicas: status.replicas_bytes as u64,

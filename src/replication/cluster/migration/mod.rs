@@ -116,6 +116,13 @@ impl Migrations {
         self.tasks.iter().map(Task::buffered_bytes).sum()
     }
 
+    /// What waits for the cores.
+    pub fn received_bytes(&self) -> usize {
+        let received =
+            |task: &Task| if let Side::Import(import) = &task.side { import.stream.pending_bytes() } else { 0 };
+        self.tasks.iter().map(received).sum()
+    }
+
     pub fn on_log(&mut self, batch: &LogBatch) {
         for task in &mut self.tasks {
             if let Side::Export(export) = &mut task.side {
