@@ -5,7 +5,7 @@
 //! Guarantees
 //! - an election has at most one winner for each epoch: a voter votes once in an epoch, and the vote is on disk before it is sent
 //! - of two claims to a slot the one with the greater configuration epoch wins, on every node
-//! - a primary stops serving when it has not heard from a majority of the voters for the node timeout
+//! - a primary stops serving when it has not heard from a majority of the voters for the node timeout (after a stall of its own, within half of that)
 //! - every step follows from the event that allows it, not from a periodic check
 //! - between Basalt nodes, the cost of a heartbeat that changes nothing does not depend on the number of nodes or slots
 

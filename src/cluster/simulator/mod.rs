@@ -82,6 +82,7 @@ fn recover(world: &mut World) -> u64 {
 fn clusters_of_all_sizes_survive_many_failures_at_once() {
     for nodes in sizes().skip(1) {
         let mut world = World::new(1, 15_000);
+        world.writes_files = false;
         world.populate(nodes, nodes / 2);
         world.loss_percent = 1;
         let victims = nodes.div_ceil(40);
@@ -126,6 +127,7 @@ pub struct Figures {
 
 fn measure(nodes: usize, timeout_ms: u64) -> Figures {
     let mut world = World::new(1, timeout_ms);
+    world.writes_files = false;
     world.populate(nodes, nodes / 2);
     world.run(timeout_ms / 2);
     world.traffic = Traffic::default();

@@ -52,7 +52,7 @@ struct Peer {
 
 enum What {
     Wake,
-    Saved(String),
+    Saved(Option<String>),
     WritesPaused,
     /// Happens to the host that connects.
     Connect(LinkId),
@@ -73,6 +73,8 @@ pub struct World {
     pub announces_names: bool,
     pub loss_percent: usize,
     pub max_save_ms: usize,
+    /// Off where no later file is read: at 1000 nodes, making their text takes most of the time.
+    pub writes_files: bool,
     pub now_ms: u64,
     pub dice: Dice,
     pub traffic: super::Traffic,
@@ -105,6 +107,7 @@ impl World {
             announces_names: false,
             loss_percent: 0,
             max_save_ms: 5,
+            writes_files: true,
             now_ms: 0,
             dice: Dice::new(seed),
             traffic: super::Traffic::default(),
@@ -292,7 +295,7 @@ impl World {
                 self.tell(to, Event::Woken);
             }
             What::Saved(text) => {
-                (host.disk, host.is_saving) = (Some(text), false);
+                (host.disk, host.is_saving) = (text.or(host.disk.take()), false);
                 self.tell(to, Event::Saved(true));
             }
             What::WritesPaused => self.tell(to, Event::WritesPaused { offset: self.hosts[to].offset }),
@@ -370,7 +373,7 @@ impl World {
         let host = &mut self.hosts[index];
         let Some(machine) = &mut host.machine else { return };
         let (actions, has_changed) = (machine.take_actions(), machine.take_topology_changed());
-        let text = (!host.is_saving && machine.take_unsaved()).then(|| machine.nodes_conf());
+        let text = (!host.is_saving && machine.take_unsaved()).then(|| self.writes_files.then(|| machine.nodes_conf()));
         let wake_ms = ((machine.wakes_at() - UNIX_START_MS - host.skew_ms) * 1000).div_ceil(host.rate).max(self.now_ms);
         if wake_ms < host.wake_ms {
             host.wake_ms = wake_ms;
