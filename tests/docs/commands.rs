@@ -17,7 +17,7 @@ const GROUPS: [(&str, &str); 17] = [
     ("generic", "Generic"),
     ("connection", "Connection"),
     ("server", "Server"),
-    ("cluster", "Cluster (with `core-endpoints yes`)"),
+    ("cluster", "Cluster"),
     ("sentinel", "Sentinel (`basalt --sentinel`)"),
     ("list", "Lists"),
     ("set", "Sets"),

@@ -38,6 +38,8 @@ const CHANGED: &[(&str, &str, &str)] = &[
     // Valkey 8: as whatever may not be queued, they end the block that they are said in.
     ("multi", "flags", "noscript,loading,stale,fast,no_multi,allow_busy"),
     ("watch", "flags", "noscript,loading,stale,fast,no_multi,allow_busy"),
+    // Valkey 9: NO ONE.
+    ("cluster|replicate", "arity", "-3"),
     // WITHSCORE is new.
     ("zrank", "arity", "-3"),
     ("zrevrank", "arity", "-3"),
@@ -50,6 +52,7 @@ const NEWER: &[&str] = &[
     "client|no-touch",
     "client|setinfo",
     "clusterscan",
+    "cluster|myshardid",
     "cluster|slot-stats",
     "commandlog",
     "commandlog|get",
