@@ -301,6 +301,15 @@ fn a_grant_without_an_answer_holds_writes_until_the_source_outranks_the_target()
 }
 
 #[test]
+fn writes_behind_the_snapshot_begin_in_database_0() {
+    let cluster = Cluster::start(&[BASALT, BASALT], &[], &[("cluster-databases", "2")]);
+    let (mut source, id) = (cluster.nodes[1].conn(), &cluster.ids[0]);
+    source.ok(&format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {id} NAME {id} SLOTSRANGE {SLOTS}"));
+    source.send_raw(b"CLUSTER SYNCSLOTS ACK\r\nSELECT 1\r\nCLUSTER SYNCSLOTS SNAPSHOT-EOF\r\nSET b 1\r\n").unwrap();
+    wait_until("the key is in database 0", || tagged_keys(&cluster.nodes[1]) == 1);
+}
+
+#[test]
 fn a_hostile_source_fails_its_import_and_nothing_else() {
     let cluster = Cluster::start(&[BASALT, BASALT], &[], &[]);
     let (target, own) = (&cluster.nodes[1], cluster.key_of(1));

@@ -193,6 +193,11 @@ impl Feed {
         self.reading = part.map_or(Reading::Idle, Reading::Arrived);
     }
 
+    /// The next command names its database: targets differ in which one is selected after SNAPSHOT-EOF.
+    pub fn select_anew(&mut self) {
+        self.selected = None;
+    }
+
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }

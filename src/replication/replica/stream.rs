@@ -291,6 +291,11 @@ impl Stream {
         self.database
     }
 
+    /// Selects a database as a SELECT would. Only right after [`Stream::consume`].
+    pub fn select(&mut self, database: u16) {
+        (self.database, self.parsed_database) = (database, database);
+    }
+
     /// Bytes received and not consumed.
     pub fn pending_bytes(&self) -> usize {
         (self.received - self.offset) as usize

@@ -181,6 +181,7 @@ impl Replication {
             _ => false,
         };
         if is_done {
+            export.feed.select_anew();
             job.handle(Input::Done, now_ms);
             io.tick_again();
         }
@@ -238,6 +239,10 @@ impl Replication {
             if word.is_none() {
                 job.handle(Input::Heard(None), now_ms);
             }
+        }
+        if *word == Some(Word::SnapshotEof) {
+            // Valkey's writes begin in database 0 without a SELECT, wherever its snapshot has ended.
+            stream.select(0);
         }
         Ok(true)
     }
