@@ -398,3 +398,20 @@ fn slot_commands_do_not_reach_beyond_a_users_keys_and_databases() {
     conn.ok("SELECT 0");
     assert!(conn.cmd("TRIMSLOTS RANGES 1 0 0").text().starts_with("NOPERM"));
 }
+
+#[test]
+fn redis_rs_follows_slots_there_and_back() {
+    let cluster = Cluster::start(&[BASALT; 2], &[], &[("core-endpoints", "yes")]);
+    let client = redis::cluster::ClusterClient::new([format!("redis://127.0.0.1:{}", cluster.nodes[0].port)]);
+    let (mut conn, mut count) = (client.and_then(|client| client.get_connection()).expect("a cluster"), 0);
+    for from in [0, 1] {
+        let write = || {
+            count += 1;
+            assert_eq!(redis::cmd("INCR").arg("b").query(&mut conn), Ok(count));
+        };
+        repeating(write, || {
+            begin(&cluster, from);
+            await_state(&cluster.nodes[from], "success");
+        });
+    }
+}

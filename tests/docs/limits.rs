@@ -51,6 +51,21 @@ pub fn of_a_node() -> String {
             effect("Further ones are dropped until half is delivered; the log says how many."),
         ),
         (
+            "links of the cluster bus",
+            basalt::replication::cluster::MAX_BUS_LINKS.to_string(),
+            effect("Further incoming ones are closed."),
+        ),
+        (
+            "what waits to be sent on one of them",
+            effect("`cluster-link-sendbuf-limit`, or 1 GiB"),
+            effect("The link is closed and made anew; published messages on it are lost."),
+        ),
+        (
+            "published messages of other nodes that the cores have not delivered",
+            bytes(shard::UNDELIVERED_BUS_BYTES),
+            effect("Further ones are dropped; a line in the log."),
+        ),
+        (
             "time for a TLS handshake",
             format!("{} s", shard::HANDSHAKE_TIMEOUT_MS / 1000),
             effect("The connection is closed. Until then it counts for `maxclients`."),

@@ -211,6 +211,7 @@ pub enum Body<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant)] // one at a time, on the stack
 pub enum Packet<'a> {
     Full {
         header: Header,

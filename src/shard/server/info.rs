@@ -195,7 +195,6 @@ impl Shard {
                 in_timeout_table: total(|report| report.with_timeout as u64),
                 blocking_keys: total(|report| report.blocking_keys as u64),
                 blocking_keys_on_nokey: total(|report| report.blocking_keys_on_nokey as u64),
-                ..ClientsInfo::default()
             },
             memory: self.memory_info(used, reports, &status),
             persistence: PersistenceInfo {
