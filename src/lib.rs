@@ -4,6 +4,7 @@
 //! `shard` brings them together; `node` starts it all.
 
 pub mod acl;
+pub mod admin;
 pub mod base;
 pub mod cluster;
 pub mod commands;

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use tracing::{error, info, warn};
 
 use crate::acl::{self, Change, Compiler, DEFAULT_USER};
+use crate::admin;
 use crate::base::memory;
 use crate::base::random::{random_hex, random_u64};
 use crate::commands::lookup::Commands;
@@ -30,6 +31,9 @@ const CPUS_FOR_REPLICATION: usize = 4;
 
 /// The whole process: command line, configuration, serving. Its exit code is redis-server's: 0 after an orderly end, 1 otherwise.
 pub fn main() -> ExitCode {
+    if let Some(code) = admin::main(std::env::args_os()) {
+        return code;
+    }
     if cli::is_sentinel(std::env::args_os()) {
         daemon::begin_with_small_pages();
     }

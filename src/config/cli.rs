@@ -141,6 +141,7 @@ Examples:
   basalt --bind 127.0.0.1 ::1 --shards 4 --core-endpoints yes
   echo 'maxmemory 128mb' | basalt -             the configuration is read from standard input
   basalt --sentinel /etc/sentinel.conf          watches other nodes, as redis-sentinel does
+  basalt --healthcheck ready -p 7777            exits with 0 if that node can serve
   basalt check-rdb dump.rdb                     checks a file, as redis-check-rdb does
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does
 ";

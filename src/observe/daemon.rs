@@ -18,6 +18,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use crate::base::sys::{self, Forked, SignalFd};
 use crate::config::Supervised;
@@ -271,6 +272,8 @@ pub enum Supervisor {
     Missing(&'static str),
 }
 
+/// For a manager whose queue is full. Executors notify it, and must not stand still with it.
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(100);
 const SYSTEMD_VARIABLE: &str = "NOTIFY_SOCKET";
 const UPSTART_VARIABLE: &str = "UPSTART_JOB";
 
@@ -318,6 +321,18 @@ impl Supervisor {
             Supervisor::None | Supervisor::Upstart | Supervisor::Missing(_) => Ok(()),
         }
     }
+
+    /// How long the manager waits for [`Supervisor::alive`] before it kills the process (`WatchdogSec`).
+    pub fn watchdog(&self) -> Option<Duration> {
+        let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+        let is_watched = matches!(self, Supervisor::Systemd(_))
+            && number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+        number("WATCHDOG_USEC").filter(|micros| is_watched && *micros > 0).map(Duration::from_micros)
+    }
+
+    pub fn alive(&self) -> Result<(), DaemonError> {
+        if let Supervisor::Systemd(socket) = self { notify(socket, "WATCHDOG=1\n") } else { Ok(()) }
+    }
 }
 
 /// A newline would start another assignment.
@@ -332,7 +347,9 @@ fn notify(socket: &Path, message: &str) -> Result<(), DaemonError> {
             [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
             path => SocketAddr::from_pathname(OsStr::from_bytes(path))?,
         };
-        UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address)
+        let socket = UnixDatagram::unbound()?;
+        socket.set_write_timeout(Some(NOTIFY_TIMEOUT))?;
+        socket.send_to_addr(message.as_bytes(), &address)
     };
     send().map(|_| ()).map_err(|error| DaemonError::Notify { socket: socket.to_owned(), error })
 }

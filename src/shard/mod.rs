@@ -36,6 +36,7 @@ mod shared;
 pub(crate) mod simulator;
 pub mod slot_moves;
 mod transactions;
+mod watchdog;
 
 use std::any::Any;
 use std::rc::{Rc, Weak};
@@ -104,6 +105,9 @@ pub struct Shard {
 pub fn start(core: &Rc<Core<Shard>>) {
     introduce(core);
     data::upkeep::start(core);
+    if core.with(|shard, _| shard.id) == 0 {
+        core.tasks.spawn(watchdog::feed(core.clone()));
+    }
 }
 
 /// Tells a shard where its tasks run.

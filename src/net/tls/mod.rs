@@ -14,13 +14,13 @@ mod verify;
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection, StreamOwned};
 use tracing::{debug, warn};
 
 use crate::base::clock;
@@ -135,10 +135,7 @@ impl Context {
 
     /// The transport of a link to `host`.
     pub fn connect(&self, host: &str) -> io::Result<Box<dyn Transport>> {
-        // The name is only used for SNI, and none is sent for an address.
-        let name = ServerName::try_from(host.to_owned()).unwrap_or_else(|_| IpAddr::from([0; 4]).into());
-        let connection = ClientConnection::new(self.0.client.clone(), name).map_err(io::Error::other)?;
-        Ok(Box::new(Stream::new(connection.into())))
+        Ok(Box::new(Stream::new(client_connection(&self.0.client, host)?.into())))
     }
 
     pub fn certificates(&self) -> &Certificates {
@@ -149,6 +146,36 @@ impl Context {
     pub fn has_same_files(&self, other: &Context) -> bool {
         self.0.files_digest.as_ref() == other.0.files_digest.as_ref()
     }
+}
+
+/// TLS for a blocking client, which trusts a node as other nodes do and may have no certificate itself.
+#[derive(Clone)]
+pub struct Connector(Arc<ClientConfig>);
+
+impl Connector {
+    pub fn load(ca_file: &str, identity: Option<Identity<'_>>) -> Result<Connector, String> {
+        let (provider, mut files) = (Arc::new(algorithms::provider("", "")?), Files::new());
+        let verifier = Verifier::new(files.authorities(ca_file, "")?, ClientAuth::Required, &provider)?;
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = builder
+            .map_err(|error| error.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        Ok(Connector(Arc::new(match identity {
+            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(files.identity(&own)?.0))),
+            None => builder.with_no_client_auth(),
+        })))
+    }
+
+    pub fn connect(&self, host: &str, stream: TcpStream) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
+        Ok(StreamOwned::new(client_connection(&self.0, host)?, stream))
+    }
+}
+
+fn client_connection(config: &Arc<ClientConfig>, host: &str) -> io::Result<ClientConnection> {
+    // The name is only used for SNI, and none is sent for an address.
+    let name = ServerName::try_from(host.to_owned()).unwrap_or_else(|_| IpAddr::from([0; 4]).into());
+    ClientConnection::new(config.clone(), name).map_err(io::Error::other)
 }
 
 fn accept_with(config: &Arc<ServerConfig>) -> io::Result<Box<dyn Transport>> {

@@ -140,3 +140,15 @@ fn a_certificate_logs_its_user_in() {
     admin.ok("ACL SETUSER alice off");
     assert!(user("").starts_with("NOAUTH"));
 }
+
+#[test]
+fn the_healthcheck_speaks_tls() {
+    let (pki, foreign) = (Pki::new(), Pki::new());
+    let server = pki.basalt(&[]);
+    let check = |trusted: &Pki, more: &str| {
+        crate::health::check(server.port + 1, &format!("--tls --cacert {} {more}", trusted.path("ca.crt")))
+    };
+    let identity = format!("--cert {} --key {}", pki.path("alice.crt"), pki.path("alice.key"));
+    assert_eq!(check(&pki, &identity), Ok(()));
+    assert!(check(&pki, "").is_err() && check(&foreign, &identity).is_err());
+}

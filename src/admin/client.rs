@@ -1,0 +1,200 @@
+//! A blocking client of a node, and the command line options that say where the node is.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+use std::{env, fs};
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use socket2::SockRef;
+
+use crate::net::tls;
+use crate::resp::reply::{self, Reply};
+use crate::resp::write_command;
+
+const READ_BYTES: usize = 64 << 10;
+
+trait Stream: Read + Write + Send {}
+impl<S: Read + Write + Send> Stream for S {}
+
+/// After an I/O error it is of no further use. Replies are bounded as [`reply`] says.
+pub struct Client {
+    stream: Box<dyn Stream>,
+    input: Vec<u8>,
+}
+
+impl Client {
+    pub fn over(stream: impl Read + Write + Send + 'static) -> Client {
+        Client { stream: Box::new(stream), input: Vec::new() }
+    }
+
+    /// A refusal is an error of the kind `PermissionDenied`.
+    pub fn log_in(&mut self, user: &[u8], password: &[u8]) -> io::Result<()> {
+        match self.ask(&[b"AUTH", user, password])? {
+            Reply::Error(text) => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs a command. An error reply is a reply.
+    pub fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
+        let mut request = Vec::new();
+        write_command(&mut request, words.len(), words.iter().map(AsRef::as_ref));
+        self.stream.write_all(&request)?;
+        self.read()
+    }
+
+    fn read(&mut self) -> io::Result<Reply> {
+        let mut buffer = [0; READ_BYTES];
+        loop {
+            let parsed =
+                reply::parse(&self.input).map_err(|_| io::Error::other("the reply is malformed or too long"))?;
+            if let Some((reply, len)) = parsed {
+                self.input.drain(..len);
+                return Ok(reply);
+            }
+            match self.stream.read(&mut buffer) {
+                Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the node has closed the connection")),
+                Ok(len) => self.input.extend_from_slice(&buffer[..len]),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Err(io::Error::new(ErrorKind::TimedOut, "the node does not answer in time"));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// An error reply is an error.
+    pub fn info(&mut self, section: &str) -> io::Result<Info> {
+        Info::of(self.ask(&["INFO", section])?)
+    }
+}
+
+/// The `name:value` lines of INFO or CLUSTER INFO.
+#[derive(Default)]
+pub struct Info(String);
+
+impl Info {
+    pub fn of(reply: Reply) -> io::Result<Info> {
+        match reply {
+            Reply::Bulk(text) => Ok(Info(String::from_utf8_lossy(&text).into_owned())),
+            Reply::Error(text) => Err(io::Error::other(text)),
+            _ => Err(io::Error::other("the reply is not a text")),
+        }
+    }
+
+    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once(':'))
+    }
+
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    }
+}
+
+/// Where a node is and how to log in, under the option names of redis-cli. The password is never on the command line.
+#[derive(Clone)]
+pub struct Options {
+    pub host: String,
+    pub port: u16,
+    pub socket: Option<String>,
+    user: String,
+    password: Option<Vec<u8>>,
+    /// For connecting, and for each read and write.
+    timeout: Duration,
+    tls: Option<tls::Connector>,
+}
+
+impl Options {
+    pub fn add_to(command: Command) -> Command {
+        let long = |name: &'static str, value: &'static str, help: &'static str| {
+            Arg::new(name).long(name).value_name(value).help(help)
+        };
+        command.disable_help_flag(true).args([
+            long("host", "HOST", "The node's host").short('h').default_value("127.0.0.1"),
+            long("port", "PORT", "The node's port").short('p').default_value("6379").value_parser(value_parser!(u16)),
+            long("socket", "PATH", "Its Unix socket, in place of host and port").short('s').conflicts_with("tls"),
+            long("user", "NAME", "The user to log in as").default_value("default"),
+            long("pass-file", "FILE", "A file with the password; without it, REDISCLI_AUTH of the environment"),
+            long("timeout", "MS", "How long to wait for the node")
+                .default_value("3000")
+                .value_parser(value_parser!(u32).range(1..)),
+            Arg::new("tls").long("tls").action(ArgAction::SetTrue).requires("cacert").help("Use TLS"),
+            long("cacert", "FILE", "The authority of the node's certificate").requires("tls"),
+            long("cert", "FILE", "A certificate for this client").requires("tls").requires("key"),
+            long("key", "FILE", "Its key").requires("cert"),
+            Arg::new("help").long("help").action(ArgAction::Help).help("Print help"),
+        ])
+    }
+
+    /// Reads the files that the options name.
+    pub fn of(matches: &ArgMatches) -> io::Result<Options> {
+        let text = |name| matches.get_one::<String>(name);
+        let password = match text("pass-file") {
+            Some(path) => {
+                let content = fs::read_to_string(path).map_err(|error| about(path, error))?;
+                Some(content.trim_end_matches(['\r', '\n']).into())
+            }
+            None => env::var_os("REDISCLI_AUTH").map(|password| password.into_encoded_bytes()),
+        };
+        let identity = text("cert").zip(text("key")).map(|(cert_file, key_file)| tls::Identity {
+            cert_file,
+            key_file,
+            passphrase: "",
+        });
+        Ok(Options {
+            host: text("host").cloned().unwrap_or_default(),
+            port: matches.get_one("port").copied().unwrap_or_default(),
+            socket: text("socket").cloned(),
+            user: text("user").cloned().unwrap_or_default(),
+            password,
+            timeout: Duration::from_millis(matches.get_one::<u32>("timeout").map_or(0, |ms| (*ms).into())),
+            tls: text("cacert")
+                .map(|ca_file| tls::Connector::load(ca_file, identity))
+                .transpose()
+                .map_err(io::Error::other)?,
+        })
+    }
+
+    pub fn address(&self) -> String {
+        self.socket.clone().unwrap_or_else(|| format!("{}:{}", self.host, self.port))
+    }
+
+    /// Connects and logs in.
+    pub fn connect(&self) -> io::Result<Client> {
+        let mut client = self.open().map_err(|error| about(&self.address(), error))?;
+        if self.password.is_some() || self.user != "default" {
+            client.log_in(self.user.as_bytes(), self.password.as_deref().unwrap_or_default())?;
+        }
+        Ok(client)
+    }
+
+    fn open(&self) -> io::Result<Client> {
+        if let Some(path) = &self.socket {
+            return with_timeout(UnixStream::connect(path)?, self.timeout).map(Client::over);
+        }
+        let mut stream = Err(io::Error::other("the name has no address"));
+        for address in (self.host.as_str(), self.port).to_socket_addrs()? {
+            stream = stream.or_else(|_| TcpStream::connect_timeout(&address, self.timeout));
+        }
+        let stream = with_timeout(stream?, self.timeout)?;
+        stream.set_nodelay(true)?;
+        match &self.tls {
+            Some(tls) => tls.connect(&self.host, stream).map(Client::over),
+            None => Ok(Client::over(stream)),
+        }
+    }
+}
+
+pub fn with_timeout<S: AsFd>(stream: S, timeout: Duration) -> io::Result<S> {
+    SockRef::from(&stream).set_read_timeout(Some(timeout))?;
+    SockRef::from(&stream).set_write_timeout(Some(timeout))?;
+    Ok(stream)
+}
+
+fn about(what: &str, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{what}: {error}"))
+}

@@ -1,0 +1,53 @@
+//! `basalt --healthcheck`: asks a node how it is, for container engines, Kubernetes and keepalived.
+
+use std::io::{self, Write};
+
+use clap::{Arg, ArgMatches, Command};
+
+use super::client::{Client, Info, Options};
+use crate::resp::reply::Reply;
+
+const LEVELS: &str = "alive: it answers, if only with an error.
+ready: its data are loaded, as a replica it is synchronised, and its cluster is up.
+primary: it is ready, and no replica.";
+
+pub fn command() -> Command {
+    Command::new("healthcheck")
+        .bin_name("basalt --healthcheck")
+        .about("Asks a node or a Sentinel how it is. Exits with 0 if it is well, and otherwise with 1 and the reason.")
+        .arg(Arg::new("level").value_parser(["alive", "ready", "primary"]).default_value("ready").help(LEVELS))
+}
+
+pub fn run(matches: &ArgMatches) -> io::Result<()> {
+    let level = matches.get_one::<String>("level").map_or("ready", String::as_str);
+    match (level, Options::of(matches)?.connect()) {
+        // A changed password is no reason to have a node restarted.
+        ("alive", Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {}
+        ("alive", client) => drop(client?.ask(&["PING"])?),
+        (_, client) => {
+            let info = ready(&mut client?)?;
+            require(level != "primary" || info.get("role") == Some("master"), "it is not a primary")?;
+        }
+    }
+    writeln!(io::stdout(), "{level}")
+}
+
+fn ready(client: &mut Client) -> io::Result<Info> {
+    let info = match client.ask(&["INFO", "persistence", "replication", "cluster"])? {
+        Reply::Error(text) if text.starts_with("NOAUTH") => {
+            Err(io::Error::other("it wants a password: use --pass-file or REDISCLI_AUTH"))
+        }
+        reply => Info::of(reply),
+    }?;
+    require(info.get("loading") != Some("1"), "it is loading its data")?;
+    require(info.get("master_link_status") != Some("down"), "it is not synchronised with its primary")?;
+    if info.get("cluster_enabled") == Some("1") {
+        let cluster = Info::of(client.ask(&["CLUSTER", "INFO"])?)?;
+        require(cluster.get("cluster_state") == Some("ok"), "its cluster is down")?;
+    }
+    Ok(info)
+}
+
+fn require(holds: bool, otherwise: &'static str) -> io::Result<()> {
+    if holds { Ok(()) } else { Err(io::Error::other(otherwise)) }
+}

@@ -1,0 +1,25 @@
+//! The service manager's watchdog. It is fed only while every executor answers, so a single one that hangs has the node restarted.
+
+use std::rc::Rc;
+
+use tracing::warn;
+
+use super::Shard;
+use super::control::Control;
+use super::fanout::{ask_replication, on_all};
+use crate::observe::daemon::Supervisor;
+use crate::runtime::Core;
+
+const FEEDS_A_TIMEOUT: u32 = 4;
+
+pub async fn feed(core: Rc<Core<Shard>>) {
+    let supervisor = Supervisor::detect(core.with(|shard, _| shard.config.supervised));
+    let Some(timeout) = supervisor.watchdog() else { return };
+    while ask_replication(&core, Control::Status).await.is_some() {
+        on_all(&core, |_, _| ()).await;
+        if let Err(error) = supervisor.alive() {
+            warn!("{error}");
+        }
+        core.tasks.sleep(timeout / FEEDS_A_TIMEOUT).await;
+    }
+}

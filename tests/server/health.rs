@@ -1,0 +1,62 @@
+//! What tells a service manager or a container engine how a node is.
+
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use crate::common::server::basalt_binary;
+use crate::common::{Kind, Launch, Node, PATIENCE, Server, free_port, wait_until};
+
+/// The reason of a check that fails.
+pub fn check(port: u16, words: &str) -> Result<(), String> {
+    let mut command = Command::new(basalt_binary());
+    command.args(["--healthcheck", "-p", &port.to_string()]).args(words.split_whitespace()).env_remove("REDISCLI_AUTH");
+    let output = command.output().expect("the binary runs");
+    assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+    output.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+#[track_caller]
+fn assert_fails(port: u16, words: &str, reason: &str) {
+    let said = check(port, words).expect_err("it fails");
+    assert!(said.contains(reason), "{said}");
+}
+
+#[test]
+fn the_healthcheck_knows_roles_and_passwords() {
+    let primary = Node::start(Kind::Basalt(1), &[("requirepass", "secret")]);
+    let file = primary.server().dir().join("password");
+    fs::write(&file, "secret\n").expect("a file");
+    assert_eq!(check(primary.port, "alive"), Ok(()));
+    assert_fails(primary.port, "ready", "wants a password");
+    assert_eq!(check(primary.port, &format!("primary --pass-file {}", file.display())), Ok(()));
+
+    let replica = Node::start(Kind::Basalt(1), &[("masterauth", "secret")]);
+    replica.replicate(free_port());
+    assert_fails(replica.port, "", "not synchronised");
+    replica.replicate(primary.port);
+    wait_until("it is ready", || check(replica.port, "").is_ok());
+    assert_fails(replica.port, "primary", "not a primary");
+    replica.pause();
+    assert_fails(replica.port, "alive --timeout 50", "does not answer");
+
+    assert_fails(free_port(), "alive", "refused");
+    assert_fails(free_port(), "well", "possible values");
+    assert_eq!(check(Node::start_sentinel(Kind::Basalt(1), "").port, "ready"), Ok(()));
+    let alone = Server::basalt(&["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()]);
+    assert_fails(alone.port, "ready", "cluster is down");
+}
+
+#[test]
+fn the_watchdog_is_fed() {
+    let launch = Launch::basalt().args(&["--supervised", "systemd", "--shards", "2"]);
+    let path = launch.dir().join("notify");
+    let systemd = UnixDatagram::bind(&path).expect("a socket");
+    systemd.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    let _server =
+        launch.through(&["env", &format!("NOTIFY_SOCKET={}", path.display()), "WATCHDOG_USEC=100000"]).start();
+    let mut message = [0; 100];
+    for _ in 0..3 {
+        wait_until("it is fed", || systemd.recv(&mut message).is_ok_and(|len| message[..len] == *b"WATCHDOG=1\n"));
+    }
+}
