@@ -3,6 +3,7 @@
 //! All of it is a client of the node and speaks RESP to it: access control applies, and the cores do nothing for it but answer commands.
 
 pub mod client;
+mod group;
 mod healthcheck;
 
 use std::ffi::OsString;
@@ -12,6 +13,8 @@ use std::process::ExitCode;
 pub fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let args: Vec<OsString> = args.into_iter().skip(1).collect();
     let (command, run): (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>) = match args.first()?.to_str()? {
+        "--join" => (group::join_command(), group::join),
+        "--hand-over" => (group::hand_over_command(), group::hand_over),
         "--healthcheck" => (healthcheck::command(), healthcheck::run),
         _ => return None,
     };

@@ -141,6 +141,8 @@ Examples:
   basalt --bind 127.0.0.1 ::1 --shards 4 --core-endpoints yes
   echo 'maxmemory 128mb' | basalt -             the configuration is read from standard input
   basalt --sentinel /etc/sentinel.conf          watches other nodes, as redis-sentinel does
+  basalt --join --help                          how to start a node in the role that Sentinels give it
+  basalt --hand-over --help                     how to have Sentinels replace a primary before it ends
   basalt --healthcheck ready -p 7777            exits with 0 if that node can serve
   basalt check-rdb dump.rdb                     checks a file, as redis-check-rdb does
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does

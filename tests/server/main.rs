@@ -11,6 +11,7 @@ mod configuration;
 mod connections;
 mod core_endpoints;
 mod epoll;
+mod group_tools;
 mod health;
 mod protocol;
 mod reply_order;

@@ -1,0 +1,218 @@
+//! `basalt --join` and `basalt --hand-over`: the start and the end of a node under Sentinels, where its configuration cannot record its role.
+//!
+//! Invariants
+//! - nothing is decided unless a majority of the Sentinels answers; the highest configuration epoch counts
+//! - a restarted primary does not start while a replica could take over: it may have lost data, and its replicas would copy the loss
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::time::{Duration, Instant};
+use std::{env, process, thread};
+
+use clap::{Arg, ArgMatches, Command, value_parser};
+
+use super::client::{Client, Options};
+use crate::resp::reply::Reply;
+
+const NODE_PORT: u16 = 6379;
+const SENTINEL_PORT: u16 = 26379;
+const RETRY_PERIOD: Duration = Duration::from_millis(200);
+
+pub fn join_command() -> Command {
+    let arguments = Arg::new("arguments").last(true).num_args(0..).value_parser(value_parser!(OsString));
+    command("join")
+        .about("Starts a node in the role that the Sentinels give it.")
+        .arg(arguments.help("The node's command line, without replicaof"))
+}
+
+pub fn hand_over_command() -> Command {
+    command("hand-over").about("If the node is the primary, asks the Sentinels for a failover and waits for its end.")
+}
+
+fn command(name: &'static str) -> Command {
+    let option = |name: &'static str, variable: &str, help: &str| {
+        let option = Arg::new(name).long(name).value_name("HOST[:PORT]").help(format!("{help} [env: {variable}]"));
+        match env::var(variable) {
+            Ok(value) => option.default_value(value),
+            Err(_) => option.required(true),
+        }
+    };
+    let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u32));
+    Command::new(name)
+        .bin_name(format!("basalt --{name}"))
+        .after_help("User, password and TLS options are those for the Sentinels. -h, -p and -s do not apply.")
+        .args([
+            Arg::new("group").required(true).help("The group's name"),
+            option("node", "BASALT_NODE", "The node, exactly as the Sentinels name it"),
+            option("sentinels", "BASALT_SENTINELS", "All Sentinels, separated by commas"),
+            wait.default_value("60").help("Fail after this time"),
+        ])
+}
+
+/// Replaces this process with the node.
+pub fn join(matches: &ArgMatches) -> io::Result<()> {
+    // A container's first process gets only the signals that it handles. The handler does not outlast the exec.
+    // SAFETY: `_exit` is async-signal-safe and takes one int, as a handler does.
+    unsafe { libc::signal(libc::SIGTERM, libc::_exit as *const () as libc::sighandler_t) };
+    let group = Group::of(matches)?;
+    let primary = group.retry(|view| {
+        if view.primary == group.node && (view.has_successor || view.is_failing_over) {
+            return Err(io::Error::other("this node was the primary, and no replica has taken over yet"));
+        }
+        Ok(view.primary)
+    })?;
+    let mut node = process::Command::new(env::current_exe()?);
+    node.args(matches.get_many::<OsString>("arguments").into_iter().flatten());
+    node.args(["--replica-announce-ip", &group.node.host, "--replica-announce-port", &group.node.port.to_string()]);
+    if primary != group.node {
+        node.args(["--replicaof", &primary.host, &primary.port.to_string()]);
+    }
+    Err(node.exec())
+}
+
+pub fn hand_over(matches: &ArgMatches) -> io::Result<()> {
+    let group = Group::of(matches)?;
+    let primary = group.retry(|mut view| {
+        if !view.is_failing_over {
+            if view.primary != group.node || !view.has_successor {
+                return Ok(view.primary);
+            }
+            group.ask(&mut view.sentinel, "FAILOVER")?;
+        }
+        Err(io::Error::other("a failover is in progress"))
+    })?;
+    if primary == group.node {
+        return Err(io::Error::other("there is no replica to hand over to"));
+    }
+    writeln!(io::stdout(), "The primary is {}:{}", primary.host, primary.port)
+}
+
+#[derive(PartialEq)]
+struct Address {
+    host: String,
+    port: u16,
+}
+
+impl Address {
+    /// `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
+    fn parse(text: &str, default_port: u16) -> io::Result<Address> {
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().ok()),
+            _ => (text, Some(default_port)),
+        };
+        let port = port.ok_or_else(|| io::Error::other(format!("'{text}' has no valid port")))?;
+        Ok(Address { host: host.trim_matches(['[', ']']).to_ascii_lowercase(), port })
+    }
+}
+
+struct Group {
+    name: String,
+    node: Address,
+    sentinels: Vec<Options>,
+    wait: Duration,
+}
+
+/// What a Sentinel knows of the group.
+struct View {
+    sentinel: Client,
+    epoch: u64,
+    primary: Address,
+    is_failing_over: bool,
+    /// A replica may be promoted and is not known to be down.
+    has_successor: bool,
+}
+
+impl Group {
+    fn of(matches: &ArgMatches) -> io::Result<Group> {
+        let text = |name| matches.get_one::<String>(name).map_or("", String::as_str);
+        let options = Options::of(matches)?;
+        let sentinel = |address| {
+            let Address { host, port } = Address::parse(address, SENTINEL_PORT)?;
+            let mut options = options.clone();
+            (options.host, options.port, options.socket) = (host, port, None);
+            Ok(options)
+        };
+        Ok(Group {
+            name: text("group").to_owned(),
+            node: Address::parse(text("node"), NODE_PORT)?,
+            sentinels: text("sentinels").split(',').map(sentinel).collect::<io::Result<_>>()?,
+            wait: Duration::from_secs(matches.get_one::<u32>("wait").map_or(0, |seconds| (*seconds).into())),
+        })
+    }
+
+    /// Repeats a step with a fresh view until it succeeds or the time is over. Prints each new reason for waiting.
+    fn retry(&self, step: impl Fn(View) -> io::Result<Address>) -> io::Result<Address> {
+        let (start, mut reason) = (Instant::now(), String::new());
+        loop {
+            let error = match self.newest_view().and_then(&step) {
+                Err(error) if start.elapsed() < self.wait => error.to_string(),
+                result => return result,
+            };
+            if error != reason {
+                eprintln!("Waiting: {error}");
+                reason = error;
+            }
+            thread::sleep(RETRY_PERIOD);
+        }
+    }
+
+    /// The view with the highest epoch, with a failover or a successor if any Sentinel knows of one.
+    fn newest_view(&self) -> io::Result<View> {
+        let (mut views, mut errors) = (Vec::new(), Vec::new());
+        for sentinel in &self.sentinels {
+            match self.view_of(sentinel) {
+                Ok(view) => views.push(view),
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        let is_majority = views.len() > errors.len();
+        let is_failing_over = views.iter().any(|view| view.is_failing_over);
+        let has_successor = views.iter().any(|view| view.has_successor);
+        match views.into_iter().max_by_key(|view| (view.epoch, view.has_successor)) {
+            Some(newest) if is_majority => Ok(View { is_failing_over, has_successor, ..newest }),
+            _ => Err(io::Error::other(format!("no majority of the Sentinels answers ({})", errors.join("; ")))),
+        }
+    }
+
+    fn view_of(&self, sentinel: &Options) -> io::Result<View> {
+        let malformed = || io::Error::other("a Sentinel's reply is malformed");
+        let mut sentinel = sentinel.connect()?;
+        let state = self.ask(&mut sentinel, "MASTER")?;
+        let replicas = self.ask(&mut sentinel, "REPLICAS")?;
+        // Last, so that it is no older than the epoch. Unlike MASTER, it names a promoted replica before the failover has ended.
+        let address = self.ask(&mut sentinel, "GET-MASTER-ADDR-BY-NAME")?;
+        let [host, port] = items(&address) else { return Err(malformed()) };
+        let may_succeed =
+            |replica: &Reply| !has_flag(replica, "s_down") && field(replica, "slave-priority") != Some("0");
+        Ok(View {
+            sentinel,
+            epoch: field(&state, "config-epoch").and_then(|epoch| epoch.parse().ok()).ok_or_else(malformed)?,
+            primary: Address {
+                host: host.text().ok_or_else(malformed)?.to_ascii_lowercase(),
+                port: port.text().and_then(|port| port.parse().ok()).ok_or_else(malformed)?,
+            },
+            is_failing_over: has_flag(&state, "failover_in_progress"),
+            has_successor: items(&replicas).iter().any(may_succeed),
+        })
+    }
+
+    fn ask(&self, sentinel: &mut Client, subcommand: &str) -> io::Result<Reply> {
+        match sentinel.ask(&["SENTINEL", subcommand, &self.name])? {
+            Reply::Error(text) => Err(io::Error::other(text)),
+            reply => Ok(reply),
+        }
+    }
+}
+
+fn items(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(items) = reply { items } else { &[] }
+}
+
+fn field<'a>(instance: &'a Reply, name: &str) -> Option<&'a str> {
+    items(instance).chunks_exact(2).find(|pair| pair[0].text() == Some(name))?[1].text()
+}
+
+fn has_flag(instance: &Reply, flag: &str) -> bool {
+    field(instance, "flags").is_some_and(|flags| flags.split(',').any(|each| each == flag))
+}
