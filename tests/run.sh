@@ -25,6 +25,7 @@ command -v redis-server >/dev/null || missing="$missing redis-server"
 command -v redis-cli >/dev/null && command -v redis-benchmark >/dev/null || missing="$missing redis-tools"
 command -v redis-sentinel >/dev/null || missing="$missing redis-sentinel"
 command -v openssl >/dev/null || missing="$missing openssl"
+python3 -m pip --version >/dev/null 2>&1 || missing="$missing python3-pip"
 
 if [ -n "$missing" ]; then
     if ! command -v apt-get >/dev/null; then
@@ -48,7 +49,9 @@ if [ -n "$missing" ]; then
     # Nor shall it run after the next boot: it was only installed to be compared with.
     if command -v systemctl >/dev/null; then
         for service in $missing; do
-            [ "$service" = redis-tools ] || [ "$service" = openssl ] || as_root systemctl disable --quiet "$service" 2>/dev/null || true
+            case $service in
+            redis-server | redis-sentinel) as_root systemctl disable --quiet "$service" 2>/dev/null || true ;;
+            esac
         done
     fi
     if [ "$ours" = yes ]; then
@@ -102,6 +105,7 @@ suites() {
             *) compute="$compute --test $suite" ;;
             esac
         done
+        tests/deploy/schemas.sh 2>&1 || status=$?
         suites "$(nproc)" --lib || status=$?
         cargo_test --doc 2>&1 || status=$?
         suites 3 --test replication --test cluster >"$beside" &

@@ -1,0 +1,34 @@
+# The services that the topologies extend. Not started by itself.
+x-container: &container
+  image: basalt:0.1.0
+  pull_policy: never
+  restart: unless-stopped
+  stop_grace_period: 60s
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true", seccomp=seccomp.json]
+  # The rings of io_uring are locked memory, which the kernel counts per user across all containers.
+  ulimits: {memlock: -1}
+
+services:
+  node: &node
+    <<: *container
+    entrypoint: [basalt, /node.conf]
+    configs: [node.conf]
+    secrets: [node-auth.conf, node-password]
+    healthcheck:
+      test: [CMD, basalt, --healthcheck, ready, --pass-file, /run/secrets/node-password]
+
+  # A node that asks the Sentinels for its role at every start.
+  monitored-node:
+    <<: *node
+    entrypoint: basalt --join group --sentinels sentinel-1,sentinel-2,sentinel-3 --pass-file /run/secrets/sentinel-password
+    secrets: [node-auth.conf, node-password, sentinel-password]
+
+  sentinel:
+    <<: *container
+    entrypoint: [basalt, --sentinel, /sentinel.conf]
+    configs: [sentinel.conf]
+    secrets: [sentinel-auth.conf, sentinel-password]
+    healthcheck:
+      test: [CMD, basalt, --healthcheck, ready, -p, "26379", --pass-file, /run/secrets/sentinel-password]

@@ -1,0 +1,241 @@
+# A primary, two replicas and three Sentinels. The group is named "group".
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: basalt
+data:
+  basalt.conf: |
+    include /secrets/node-auth.conf
+    dir /data
+    appendonly yes
+    repl-diskless-sync-delay 0
+    metrics-port 9121
+    # Raise these together with the container's resources.
+    shards 1
+    maxmemory 768mb
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: basalt
+  labels: {app: basalt}
+spec:
+  clusterIP: None
+  # Pods must find each other before they are ready, and while they terminate.
+  publishNotReadyAddresses: true
+  selector: {app: basalt}
+  ports:
+    - {name: redis, port: 6379}
+    - {name: metrics, port: 9121}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: basalt
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: basalt}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: basalt
+spec:
+  serviceName: basalt
+  replicas: 3
+  podManagementPolicy: Parallel
+  # Time for the others to notice a restarted pod before an update takes the next one.
+  minReadySeconds: 15
+  selector:
+    matchLabels: {app: basalt}
+  template:
+    metadata:
+      labels: {app: basalt}
+    spec:
+      terminationGracePeriodSeconds: 120
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: basalt}
+      containers:
+        - name: basalt
+          image: basalt:0.1.0
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            # For --join and --hand-over. Kubernetes expands no variables in the command of a hook.
+            - name: BASALT_NODE
+              value: $(POD).basalt.$(NAMESPACE).svc
+            - name: BASALT_SENTINELS
+              value: basalt-sentinel-0.basalt-sentinel,basalt-sentinel-1.basalt-sentinel,basalt-sentinel-2.basalt-sentinel
+          args: [--join, group, --pass-file, /secrets/sentinel-password, --, /config/basalt.conf]
+          lifecycle:
+            preStop:
+              exec:
+                command: [basalt, --hand-over, group, --pass-file, /secrets/sentinel-password]
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: metrics, containerPort: 9121}
+          startupProbe:
+            exec:
+              command: [basalt, --healthcheck, alive, --pass-file, /secrets/node-password]
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 90
+          livenessProbe:
+            exec:
+              command: [basalt, --healthcheck, alive, --pass-file, /secrets/node-password]
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            exec:
+              command: [basalt, --healthcheck, ready, --pass-file, /secrets/node-password]
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: config, mountPath: /config, readOnly: true}
+            - {name: secrets, mountPath: /secrets, readOnly: true}
+            - {name: data, mountPath: /data}
+      volumes:
+        - {name: config, configMap: {name: basalt}}
+        - {name: secrets, secret: {secretName: basalt}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 8Gi}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: basalt-sentinel
+data:
+  basalt.conf: |
+    include /secrets/sentinel-auth.conf
+    sentinel state-file /data/sentinel.state
+    sentinel resolve-hostnames yes
+    sentinel announce-hostnames yes
+    sentinel down-after-milliseconds group 3000
+    sentinel failover-timeout group 20000
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: basalt-sentinel
+  labels: {app: basalt-sentinel}
+spec:
+  clusterIP: None
+  # Pods must find each other before they are ready, and while they terminate.
+  publishNotReadyAddresses: true
+  selector: {app: basalt-sentinel}
+  ports:
+    - {name: redis, port: 26379}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: basalt-sentinel
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: basalt-sentinel}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: basalt-sentinel
+spec:
+  serviceName: basalt-sentinel
+  replicas: 3
+  podManagementPolicy: Parallel
+  # Time for the others to notice a restarted pod before an update takes the next one.
+  minReadySeconds: 15
+  selector:
+    matchLabels: {app: basalt-sentinel}
+  template:
+    metadata:
+      labels: {app: basalt-sentinel}
+    spec:
+      terminationGracePeriodSeconds: 120
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: basalt-sentinel}
+      containers:
+        - name: basalt
+          image: basalt:0.1.0
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+          args: [
+            --sentinel, /config/basalt.conf,
+            --sentinel, announce-ip, $(POD).basalt-sentinel.$(NAMESPACE).svc,
+            # The first primary. Later the state file names it.
+            --sentinel, monitor, group, basalt-0.basalt.$(NAMESPACE).svc, "6379", "2"]
+          ports:
+            - {name: redis, containerPort: 26379}
+          startupProbe:
+            exec:
+              command: [basalt, --healthcheck, alive, -p, "26379", --pass-file, /secrets/sentinel-password]
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 90
+          livenessProbe:
+            exec:
+              command: [basalt, --healthcheck, alive, -p, "26379", --pass-file, /secrets/sentinel-password]
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            exec:
+              command: [basalt, --healthcheck, ready, -p, "26379", --pass-file, /secrets/sentinel-password]
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 128Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: config, mountPath: /config, readOnly: true}
+            - {name: secrets, mountPath: /secrets, readOnly: true}
+            - {name: data, mountPath: /data}
+      volumes:
+        - {name: config, configMap: {name: basalt-sentinel}}
+        - {name: secrets, secret: {secretName: basalt}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 1Gi}
