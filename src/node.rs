@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use tracing::{error, info, warn};
 
 use crate::acl::{self, Change, Compiler, DEFAULT_USER};
-use crate::admin;
+use crate::admin::{self, http};
 use crate::base::memory;
 use crate::base::random::{random_hex, random_u64};
 use crate::commands::lookup::Commands;
@@ -24,7 +24,7 @@ use crate::replication::{self, Replication};
 use crate::runtime::{self, DriverKind, Seat, files};
 use crate::sentinel;
 use crate::sentinel::driver::Watcher;
-use crate::shard::{self, Message, Shard, ShardIo, Shared, listeners};
+use crate::shard::{self, InProcess, Message, Shard, ShardIo, Shared, listeners};
 
 /// From this many CPUs on, the replication executor has one of its own.
 const CPUS_FOR_REPLICATION: usize = 4;
@@ -116,11 +116,13 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     // A node with data to load says that it is ready when it has them.
     let restores = found.has_data();
     let listens = if restores { "Listening on" } else { "Ready to accept connections" };
-    let shared = Arc::new(Shared::new(shards, id, restores));
     if watcher.is_some() {
         logging::set_role(logging::Role::Sentinel);
     }
     let config = Arc::new(config);
+    let mut shared = Shared::new(shards, id, restores);
+    shared.in_process = start_http(&config)?;
+    let shared = Arc::new(shared);
     let commands = Arc::new(commands);
     // Handed to the executors, each of which takes its own part.
     let listeners = Arc::new(Mutex::new(listeners));
@@ -144,6 +146,9 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
             let listeners = take(&listeners, |listeners| std::mem::take(&mut listeners[id]));
             let make = |io: &mut ShardIo| {
                 listeners.into_iter().for_each(|(token, fd)| io.listen(token, fd));
+                if let Some(in_process) = shared.in_process.as_ref().filter(|_| id == 0) {
+                    in_process.listen(io);
+                }
                 let mut shard = Shard::new(id, shared, config, commands, seed);
                 shard.change_users(io, &users, None);
                 if let Some(topology) = &topology {
@@ -184,6 +189,19 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     }
     info!("Basalt is now ready to exit, bye bye...");
     outcome
+}
+
+/// Opens `metrics-port`, if there is one. Its requests wait until the first shard listens to what is returned.
+fn start_http(config: &Arc<Config>) -> Result<Option<Arc<InProcess>>, String> {
+    if config.metrics_port == 0 {
+        return Ok(None);
+    }
+    let failed = |error| format!("Failed to serve 'metrics-port': {error}");
+    let sockets = listeners::open_single(config, config.metrics_port, listeners::LISTENER_TCP)?;
+    let in_process = Arc::new(InProcess::new(config.clone()).map_err(failed)?);
+    http::start(sockets.into_iter().map(|(_, fd)| fd), &in_process).map_err(failed)?;
+    info!("Serving metrics over {} on port {}", if config.metrics_tls { "HTTPS" } else { "HTTP" }, config.metrics_port);
+    Ok(Some(in_process))
 }
 
 fn take<T, R>(shared: &Mutex<T>, f: impl FnOnce(&mut T) -> R) -> R {
@@ -239,7 +257,8 @@ fn fit_file_limit(config: &mut Config, executors: usize) -> Result<(), String> {
     let wanted = u64::from(config.maxclients) + reserved;
     // Few clusters need that many, so clients are not limited for their sake.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
-    let limit = files::raise_limit(wanted + for_bus);
+    let for_http = if config.metrics_port == 0 { 0 } else { http::MAX_FILES };
+    let limit = files::raise_limit(wanted + for_bus + for_http);
     if limit >= wanted {
         return Ok(());
     }

@@ -5,6 +5,8 @@
 pub mod client;
 mod group;
 mod healthcheck;
+pub mod http;
+mod metrics;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

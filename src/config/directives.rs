@@ -283,6 +283,12 @@ directives! {
     /// Percentiles that INFO latencystats prints.
     latency_tracking_info_percentiles: Vec<f64> =
         ("latency-tracking-info-percentiles", [], Kind::Percentiles, "50 99 99.9", Runtime, Observability),
+    /// HTTP port for Prometheus (`/metrics`) and the console, at the addresses that `bind` has at start; 0 for none. Requests log in as the node's users.
+    metrics_port: u16 = ("metrics-port", [], PORT, "0", Start, Observability),
+    /// Whether `metrics-port` speaks HTTPS, with the node's certificate and `tls-auth-clients`.
+    metrics_tls: bool = ("metrics-tls", [], Kind::YesNo, "no", Start, Observability),
+    /// Whether `metrics-port` also serves the console, a page that shows cores, clients, hot keys and slow commands.
+    metrics_console: bool = ("metrics-console", [], Kind::YesNo, "no", Runtime, Observability),
 
     /// Whether the server goes into the background.
     daemonize: bool = ("daemonize", [], Kind::YesNo, "no", Start, Process),

@@ -9,7 +9,7 @@ impl Config {
     /// The value for [`Config::tls`]. Reads files, which may block. The error is for the operator.
     pub fn load_tls(&self) -> Result<Option<Context>, String> {
         let makes_links = self.tls_replication || self.tls_cluster;
-        if self.tls_port == 0 && !makes_links {
+        if self.tls_port == 0 && !makes_links && !self.metrics_tls {
             return Ok(None);
         }
         if self.tls_cert_file.is_empty() || self.tls_key_file.is_empty() {

@@ -129,6 +129,10 @@ impl Sequencer {
             && self.waited_for.swap(false, Ordering::SeqCst)
     }
 
+    pub fn behind_bytes(&self) -> usize {
+        self.behind_bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether so much waits for the replication executor that writers have to.
     pub fn is_behind(&self) -> bool {
         self.behind_bytes.load(Ordering::Relaxed) > BEHIND_BYTES || self.held.load(Ordering::Relaxed)

@@ -126,6 +126,11 @@ impl Histogram {
     }
 }
 
+/// The upper edges of the steps of [`Histogram::cumulative_micros`], as far as half an hour.
+pub fn step_edges_nanos() -> impl Iterator<Item = u64> {
+    (0..32).map(|step| step_of(FIRST_STEP_NANOS << step))
+}
+
 /// The upper edge of the step that holds a bucket's upper edge. A step ends with the whole bucket its power of two begins.
 fn step_of(high: u64) -> u64 {
     let mut power = FIRST_STEP_NANOS;

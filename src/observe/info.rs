@@ -129,6 +129,8 @@ pub struct PersistenceInfo {
 /// BarrierWork figures of the section `stats`; the rest of it are counters.
 #[derive(Clone, Debug, Default)]
 pub struct StatGauges {
+    /// Writes that wait for the replication executor.
+    pub journal_pending_bytes: u64,
     /// Estimated share of keys that have expired but are still there, in percent.
     pub expired_stale_percent: f64,
     /// How long memory has been above `maxmemory` now.
@@ -193,6 +195,8 @@ pub struct ShardInfo {
     pub locks: u64,
     /// Keys of the core that clients watch.
     pub watched_keys: u64,
+    /// Processor time of the shard's thread.
+    pub cpu_us: u64,
     /// Everything else comes from the core's own counters.
     pub counters: super::stats::Counters,
 }

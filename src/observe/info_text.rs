@@ -265,6 +265,7 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "evicted_scripts": "{}", node.memory.scripts.evicted_scripts;
         "script_fetches": "{}", counters.script_fetches;
         "scripts_restarted": "{}", counters.scripts_restarted;
+        "journal_pending_bytes": "{}", gauges.journal_pending_bytes;
         "evicted_clients": "{}", counters.evicted_clients;
         "total_eviction_exceeded_time": "{}", counters.eviction_exceeded_nanos / 1_000_000 + gauges.eviction_exceeded_ms;
         "current_eviction_exceeded_time": "{}", gauges.eviction_exceeded_ms;
@@ -409,7 +410,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
              ticks={},ring_enters={},parks={},wakeups_sent={},transactions={},transactions_refused={},\
              transactions_waited={},lock_waits={},locks={},watched_keys={},net_input_bytes={},net_output_bytes={},\
              snapshot_walked_segments={},snapshot_forced_keys={},snapshot_bytes={},\
-             slot_moves={},keys_moved_in={}\r\n",
+             slot_moves={},keys_moved_in={},journal_batches={},journal_bytes={},cpu_usec={}\r\n",
             shard.slots,
             shard.keys,
             shard.expires,
@@ -438,6 +439,9 @@ fn shards(text: &mut String, node: &NodeInfo) {
             counters.snapshot_bytes,
             counters.slot_moves,
             counters.keys_moved_in,
+            counters.journal_batches,
+            counters.journal_bytes,
+            shard.cpu_us,
         );
     }
 }

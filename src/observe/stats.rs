@@ -101,6 +101,9 @@ counters! {
     /// Times that this core has got other slots, and keys that came with them.
     slot_moves,
     keys_moved_in,
+    /// Batches of writes that this core has given to the journal, and their bytes.
+    journal_batches,
+    journal_bytes,
     /// Calls of `io_uring_enter` or `epoll_wait`.
     ring_enters,
     /// Times this core slept in its ring, and wake-ups it sent to sleeping cores.

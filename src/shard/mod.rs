@@ -45,6 +45,7 @@ use std::sync::Arc;
 use slab::Slab;
 
 pub use call::Route;
+pub use clients::in_process::{InProcess, OpenNode};
 pub use clients::listeners;
 pub use clients::pauses::{Hold, Pause};
 pub use cluster::migration;
@@ -198,6 +199,9 @@ impl Shard {
         self.scripts.configure(&config);
         self.metrics.configure(&config);
         self.configure_access(&config);
+        if let Some(in_process) = &self.shared.in_process {
+            in_process.set_config(config.clone());
+        }
         self.config = config;
         self.set_gates();
         self.meet_limit();

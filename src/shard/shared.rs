@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::InProcess;
 use super::data::fsync_gate::OnDisk;
 use crate::base::clock;
 use crate::base::random::random_hex;
@@ -58,6 +59,8 @@ pub struct Shared {
     pub scripts: Arc<Registry>,
     /// Scripts that hold locks and have passed `busy-reply-threshold`.
     pub busy_scripts: AtomicUsize,
+    /// Where the HTTP server connects, if there is one.
+    pub in_process: Option<Arc<InProcess>>,
 }
 
 /// A counter with a cache line of its own.
@@ -93,6 +96,7 @@ impl Shared {
             on_disk: OnDisk::new(shards),
             disk_trouble: AtomicU8::new(0),
             restores,
+            in_process: None,
             scripts: Arc::default(),
             busy_scripts: AtomicUsize::new(0),
         }

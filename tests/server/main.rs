@@ -13,6 +13,7 @@ mod core_endpoints;
 mod epoll;
 mod group_tools;
 mod health;
+mod metrics;
 mod protocol;
 mod reply_order;
 mod sessions;

@@ -128,6 +128,15 @@ impl Context {
         accept_with(&self.0.server)
     }
 
+    /// TLS over the blocking stream of an accepted client. The first read makes the handshake.
+    pub fn accept_blocking<S: io::Read + io::Write>(
+        &self,
+        stream: S,
+    ) -> io::Result<rustls::StreamOwned<ServerConnection, S>> {
+        let connection = ServerConnection::new(self.0.server.clone()).map_err(io::Error::other)?;
+        Ok(rustls::StreamOwned::new(connection, stream))
+    }
+
     /// The transport of an accepted node, which needs a certificate whatever `tls-auth-clients` says.
     pub fn accept_node(&self) -> io::Result<Box<dyn Transport>> {
         accept_with(&self.0.bus)

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
+use super::in_process;
 use crate::base::memory;
 use crate::commands::Error;
 use crate::commands::clients::ReplyMode;
@@ -43,6 +44,7 @@ impl Shard {
                 warn!("Accepting a connection failed: {error}. Raise the limit of open files if there are too many.");
             }
             Event::Connected { socket, .. } => self.on_handshake_done(io, socket),
+            Event::Readable { token: in_process::SIGNAL_TOKEN } => self.accept_in_process(io),
             Event::Readable { .. } => self.migrate_pool.on_event(io, event),
         }
     }
@@ -65,14 +67,18 @@ impl Shard {
             self.metrics.stats.counters.connections_rejected += 1;
             return net::refuse(fd, REFUSED_PROTECTED);
         }
-        let arrival = Box::new(Arrival { fd, ends, listener });
+        self.assign_to_shard(io, Arrival { fd, ends, listener });
+    }
+
+    /// Gives an accepted connection to a shard.
+    pub(super) fn assign_to_shard(&mut self, io: &mut ShardIo, arrival: Arrival) {
         // A client of a core's own port has chosen its core; any other goes where the fewest are.
-        let target = if listener == LISTENER_CORE { self.id } else { self.emptiest() };
+        let target = if arrival.listener == LISTENER_CORE { self.id } else { self.emptiest() };
         self.shared.clients[target].0.fetch_add(1, Ordering::Relaxed);
         if target == self.id {
-            self.on_arrival(io, *arrival);
+            self.on_arrival(io, arrival);
         } else {
-            io.post(target, Message::Connection(arrival));
+            io.post(target, Message::Connection(Box::new(arrival)));
         }
     }
 

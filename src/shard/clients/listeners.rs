@@ -25,6 +25,8 @@ pub const LISTENER_UNIX: u32 = 1;
 /// A shard's own port (`core-endpoints`).
 pub const LISTENER_CORE: u32 = 2;
 pub const LISTENER_TLS: u32 = 3;
+/// Stands for a listener where a thread of this process has connected (`in_process.rs`).
+pub const LISTENER_IN_PROCESS: u32 = 4;
 
 /// How long a start waits for an address that a predecessor has just had.
 const FREE_WITHIN: Duration = Duration::from_secs(1);
@@ -90,7 +92,7 @@ pub fn reopen(config: &Config, held: &[Vec<(u32, Held)>]) -> Result<NewListeners
 
 /// Begins to serve a connection that has come to a listener with this token.
 pub fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Config) -> SocketId {
-    if listener != LISTENER_UNIX {
+    if !matches!(listener, LISTENER_UNIX | LISTENER_IN_PROCESS) {
         net::prepare_tcp(&fd, Duration::from_secs(config.tcp_keepalive.into()));
     }
     io.attach(fd.into())

@@ -4,6 +4,7 @@
 pub mod caching;
 mod connections;
 mod handover;
+pub mod in_process;
 pub mod listeners;
 pub mod pauses;
 pub mod publish;

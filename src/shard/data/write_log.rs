@@ -119,6 +119,8 @@ impl Shard {
         self.data.log_removals();
         let Some(batch) = self.data.log.close(&self.shared.sequencer) else { return };
         self.note_closed(batch.number);
+        self.metrics.stats.counters.journal_batches += 1;
+        self.metrics.stats.counters.journal_bytes += batch.bytes.len() as u64;
         io.post(self.shared.shards(), Message::Log(batch));
         // It leaves before the replies: replicas are to have the write before its client can ask them for it.
         io.flush_messages();

@@ -31,6 +31,7 @@ struct Report {
     overhead: Vec<DbOverhead>,
     locks: usize,
     watched_keys: usize,
+    cpu_us: u64,
     clients: usize,
     watching: usize,
     blocked: usize,
@@ -120,6 +121,7 @@ impl Shard {
             overhead: Vec::new(),
             locks: self.transactions.locks().len(),
             watched_keys: self.transactions.watches().len(),
+            cpu_us: sys::thread_cpu_time().map_or(0, |time| time.as_micros() as u64),
             clients: 0,
             watching: 0,
             blocked: self.transactions.blocked().len(),
@@ -205,6 +207,7 @@ impl Shard {
                 last_snapshot_s: reports.iter().filter_map(|report| report.last_snapshot_s).max(),
             },
             gauges: StatGauges {
+                journal_pending_bytes: self.shared.sequencer.behind_bytes() as u64,
                 expired_stale_percent: total(|report| report.stale_basis_points) as f64 / 100.0 / reports.len() as f64,
                 pubsub_channels: self.pubsub.registry.names(Kind::Channel).len() as u64,
                 pubsub_patterns: self.pubsub.registry.names(Kind::Pattern).len() as u64,
@@ -337,6 +340,7 @@ fn shard_info(report: &Report) -> ShardInfo {
         ops_per_second: report.stats.rates.commands.per_second(),
         locks: report.locks as u64,
         watched_keys: report.watched_keys as u64,
+        cpu_us: report.cpu_us,
         counters: report.stats.counters.clone(),
     }
 }

@@ -152,3 +152,19 @@ fn the_healthcheck_speaks_tls() {
     assert_eq!(check(&pki, &identity), Ok(()));
     assert!(check(&pki, "").is_err() && check(&foreign, &identity).is_err());
 }
+
+#[test]
+fn https_follows_the_certificate_settings_of_the_node() {
+    let pki = Pki::new();
+    let port = crate::common::free_port();
+    let server = pki.basalt(&["--metrics-port", &port.to_string(), "--metrics-tls", "yes"]);
+    let request = b"GET /metrics HTTP/1.1\r\n\r\n";
+    let is_served = |options| {
+        let mut client = pki.connect(port, options);
+        client.send_raw(request).is_ok() && client.read_to_end().is_ok_and(|bytes| bytes.starts_with(b"HTTP/1.1 200"))
+    };
+    assert!(is_served(ALICE) && !is_served(""));
+    assert!(!crate::common::server::exchange(port, request).starts_with(b"HTTP"));
+    server.conn().ok("CONFIG SET tls-auth-clients no");
+    assert!(is_served(""));
+}

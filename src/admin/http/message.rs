@@ -1,0 +1,133 @@
+//! HTTP/1.1 requests and responses. A connection carries one of each, and request bodies are never read.
+
+use std::borrow::Cow;
+use std::io::{self, Read, Write};
+use std::net::IpAddr;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+
+/// Request line and headers; a browser may send the cookies of other ports. More is answered with 431.
+const MAX_HEAD_BYTES: usize = 16 * 1024;
+const MAX_HEADERS: usize = 64;
+
+pub const OK: &str = "200 OK";
+const BAD_REQUEST: &str = "400 Bad Request";
+pub const UNAUTHORIZED: &str = "401 Unauthorized";
+pub const NOT_FOUND: &str = "404 Not Found";
+pub const METHOD_NOT_ALLOWED: &str = "405 Method Not Allowed";
+const TOO_LARGE: &str = "431 Request Header Fields Too Large";
+pub const UNAVAILABLE: &str = "503 Service Unavailable";
+
+pub struct Request {
+    pub method: String,
+    /// Without the query.
+    pub path: String,
+    /// `Host` is a name that DNS resolves, and so may be one that a hostile web page has pointed at this node.
+    pub by_dns_name: bool,
+    pub credentials: Option<Credentials>,
+}
+
+pub struct Credentials {
+    pub user: Vec<u8>,
+    pub password: Vec<u8>,
+}
+
+impl Request {
+    /// The inner error is the response to a request that is not acceptable.
+    pub fn read(stream: &mut impl Read) -> io::Result<Result<Request, Response>> {
+        let mut head = vec![0; MAX_HEAD_BYTES];
+        let mut filled = 0;
+        while filled < head.len() {
+            match stream.read(&mut head[filled..])? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                bytes => filled += bytes,
+            }
+            let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+            let mut parsed = httparse::Request::new(&mut headers);
+            match parsed.parse(&head[..filled]) {
+                Ok(httparse::Status::Partial) => {}
+                Ok(httparse::Status::Complete(_)) => return Ok(Request::of(&parsed)),
+                Err(httparse::Error::TooManyHeaders) => break,
+                Err(_) => return Ok(Err(Response::bare(BAD_REQUEST))),
+            }
+        }
+        Ok(Err(Response::bare(TOO_LARGE)))
+    }
+
+    fn of(parsed: &httparse::Request<'_, '_>) -> Result<Request, Response> {
+        let header = |name| {
+            let found = parsed.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
+            found.map(|header| String::from_utf8_lossy(header.value))
+        };
+        let credentials = header("authorization").map(|value| basic(&value).ok_or(Response::bare(UNAUTHORIZED)));
+        Ok(Request {
+            method: parsed.method.unwrap_or_default().to_owned(),
+            path: parsed.path.and_then(|target| target.split('?').next()).unwrap_or_default().to_owned(),
+            by_dns_name: header("host").is_some_and(|host| is_dns_name(&host)),
+            credentials: credentials.transpose()?,
+        })
+    }
+}
+
+/// RFC 7617.
+fn basic(authorization: &str) -> Option<Credentials> {
+    let (_, encoded) = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;
+    let mut parts = decoded.splitn(2, |byte| *byte == b':');
+    Some(Credentials { user: parts.next()?.to_vec(), password: parts.next()?.to_vec() })
+}
+
+fn is_dns_name(host: &str) -> bool {
+    let name = match host.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => host.split(':').next(),
+    };
+    !name.is_some_and(|name| name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok())
+}
+
+pub struct Response {
+    status: &'static str,
+    headers: Vec<(&'static str, &'static str)>,
+    body: Cow<'static, str>,
+}
+
+impl Response {
+    /// A status with the headers that it requires, and nothing else.
+    pub fn bare(status: &'static str) -> Response {
+        let headers = match status {
+            UNAUTHORIZED => vec![("WWW-Authenticate", "Basic realm=\"restricted\", charset=\"UTF-8\"")],
+            METHOD_NOT_ALLOWED => vec![("Allow", "GET, HEAD")],
+            _ => Vec::new(),
+        };
+        Response { status, headers, body: Cow::Borrowed("") }
+    }
+
+    pub fn new(status: &'static str, content_type: &'static str, body: impl Into<Cow<'static, str>>) -> Response {
+        let headers = vec![
+            ("Content-Type", content_type),
+            ("Cache-Control", "no-store"),
+            ("X-Content-Type-Options", "nosniff"),
+            ("Cross-Origin-Resource-Policy", "same-origin"),
+        ];
+        Response { status, headers, body: body.into() }
+    }
+
+    pub fn with_header(mut self, name: &'static str, value: &'static str) -> Response {
+        self.headers.push((name, value));
+        self
+    }
+
+    /// Sends this as the response to a request with `method`.
+    pub fn send(&self, stream: &mut impl Write, method: &str) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        write!(bytes, "HTTP/1.1 {}\r\n", self.status)?;
+        for (name, value) in &self.headers {
+            write!(bytes, "{name}: {value}\r\n")?;
+        }
+        write!(bytes, "Content-Length: {}\r\nConnection: close\r\n\r\n", self.body.len())?;
+        if method != "HEAD" {
+            bytes.extend_from_slice(self.body.as_bytes());
+        }
+        stream.write_all(&bytes)
+    }
+}

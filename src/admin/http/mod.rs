@@ -1,0 +1,156 @@
+//! The HTTP server of `metrics-port`: `/metrics` and the console.
+//!
+//! Guarantees
+//! - it runs on threads of its own, one for each listener and each open connection
+//! - each request is a new client of the node, logged in with the request's credentials, so ACLs apply as they are at that moment
+//! - a request that the node has not accepted gets a bare status, whatever its path
+//! - connections are bounded in number (`connections.rs`), size (`message.rs`) and time
+
+mod connections;
+mod message;
+
+use std::io::{self, Read, Write};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use socket2::Socket;
+use tracing::{debug, warn};
+
+use super::client::Client;
+use super::metrics;
+use crate::acl::DEFAULT_USER;
+use crate::config::Config;
+use crate::net::{self, tls};
+use crate::resp::reply::Reply;
+use crate::shard::{InProcess, OpenNode};
+use connections::{Connections, MAX_CONNECTIONS, Slot, Timed};
+use message::{Credentials, METHOD_NOT_ALLOWED, NOT_FOUND, OK, Request, Response, UNAUTHORIZED, UNAVAILABLE};
+
+/// Descriptors of all connections: each has a socket and a socket pair.
+pub const MAX_FILES: u64 = 3 * MAX_CONNECTIONS as u64;
+/// From accepting a connection to closing it, in whatever state. Prometheus waits as long by default.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// For all replies of the node to one request. Shorter, so that the failure can still be reported.
+const NODE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Pause of a listener when the process is out of descriptors or threads.
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
+
+const METRICS_PATH: &str = "/metrics";
+
+/// Serves until the process ends.
+pub fn start(listeners: impl IntoIterator<Item = OwnedFd>, node: &Arc<InProcess>) -> io::Result<()> {
+    let connections = Arc::new(Connections::default());
+    for listener in listeners {
+        let (listener, connections, node) = (Socket::from(listener), connections.clone(), node.clone());
+        thread::Builder::new().name("http-listener".into()).spawn(move || {
+            loop {
+                if let Err(error) = accept(&listener, &connections, node.clone())
+                    && !matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted)
+                {
+                    warn!("Accepting a connection on 'metrics-port' failed: {error}");
+                    thread::sleep(ACCEPT_BACKOFF);
+                }
+            }
+        })?;
+    }
+    Ok(())
+}
+
+fn accept(listener: &Socket, connections: &Arc<Connections>, node: Arc<InProcess>) -> io::Result<()> {
+    let (socket, peer) = listener.accept()?;
+    let peer = peer.as_socket().ok_or(io::ErrorKind::Unsupported)?;
+    net::prepare_tcp(&socket, Duration::ZERO);
+    // The socket forgets its peer when it is reset, and a client without one counts as local.
+    let ends = net::Ends { peer: Some(peer), ..net::ends(&socket) };
+    let exchange = Exchange { slot: connections.admit(socket, peer.ip()), ends, config: node.config(), node };
+    let serve = move || match exchange.serve() {
+        Ok(()) => {}
+        Err(error) if tls::is_failure(&error) => tls::log_failure(Some(peer), error),
+        Err(error) => debug!("HTTP with {peer} failed: {error}"),
+    };
+    thread::Builder::new().name("http".into()).spawn(serve).map(drop)
+}
+
+/// One request and its response.
+struct Exchange {
+    slot: Slot,
+    ends: net::Ends,
+    config: Arc<Config>,
+    node: Arc<InProcess>,
+}
+
+impl Exchange {
+    fn serve(&self) -> io::Result<()> {
+        let mut socket = Timed::new(self.slot.socket.clone(), REQUEST_TIMEOUT);
+        if !self.config.metrics_tls {
+            return self.serve_over(&mut socket);
+        }
+        let context = self.config.tls.as_ref().ok_or_else(|| io::Error::other("no certificate is loaded"))?;
+        let mut stream = context.accept_blocking(socket)?;
+        self.serve_over(&mut stream)?;
+        stream.conn.send_close_notify();
+        stream.flush()
+    }
+
+    fn serve_over(&self, stream: &mut (impl Read + Write)) -> io::Result<()> {
+        let request = match Request::read(stream)? {
+            Ok(request) => request,
+            Err(refusal) => return refusal.send(stream, "GET"),
+        };
+        let response = match self.log_in(&request) {
+            Ok(Some(mut client)) => {
+                self.slot.set_authenticated();
+                self.respond(&request, &mut client)
+            }
+            Ok(None) => Response::bare(UNAUTHORIZED),
+            Err(error) => {
+                debug!("The node did not answer an HTTP request: {error}");
+                Response::bare(UNAVAILABLE)
+            }
+        };
+        response.send(stream, &request.method)
+    }
+
+    /// `None` if the node refuses the peer or its credentials.
+    fn log_in(&self, request: &Request) -> io::Result<Option<Client>> {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        // Against DNS rebinding. Scrapers do use names, so a node that was opened on purpose serves them its metrics, which contain no data.
+        let is_public = !self.config.protected_mode && request.path == METRICS_PATH;
+        let open_node = if request.by_dns_name && !is_public { OpenNode::Refused } else { OpenNode::Allowed };
+        let stream = self.node.connect(self.ends.clone(), open_node)?;
+        let mut client = Client::over(Timed::new(Arc::new(stream.into()), NODE_TIMEOUT));
+        // Both need no permission, and are answered while the node loads or a script is busy.
+        let reply = match &request.credentials {
+            Some(Credentials { user, password }) => {
+                let user = if user.is_empty() { DEFAULT_USER.as_bytes() } else { user };
+                client.ask(&[b"AUTH".as_slice(), user, password])
+            }
+            None => client.ask(&["HELLO"]),
+        };
+        match reply {
+            Ok(Reply::Error(_)) => Ok(None),
+            Ok(_) => Ok(Some(client)),
+            Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {
+                debug!("HTTP request refused: without a password, protected mode and the check of 'Host' apply");
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn respond(&self, request: &Request, client: &mut Client) -> Response {
+        if !matches!(request.method.as_str(), "GET" | "HEAD") {
+            return Response::bare(METHOD_NOT_ALLOWED);
+        }
+        let (content_type, body) = match request.path.as_str() {
+            METRICS_PATH => (metrics::CONTENT_TYPE, metrics::scrape(client)),
+            _ => return Response::bare(NOT_FOUND),
+        };
+        match body {
+            Ok(body) => Response::new(OK, content_type, body),
+            Err(error) => Response::new(UNAVAILABLE, "text/plain; charset=utf-8", format!("{error}\n")),
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! `/metrics`: the replies of INFO and a few other commands, in Prometheus's text format.
+//!
+//! Guarantees
+//! - a command that is denied or renamed loses only its own metrics, and `basalt_scrape_command_success` names it
+//! - no metric contains a key, a value or a secret
+
+mod table;
+mod text;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::time::Instant;
+
+use super::client::{Client, Info};
+use crate::observe::histogram;
+use crate::resp::reply::Reply;
+use table::{Key, LabelFields, Metric};
+use text::{Exposition, Family, Kind, Labels};
+
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Buckets of `basalt_command_duration_seconds`: powers of two from a microsecond to a second.
+const DURATION_BUCKETS: usize = 21;
+
+type Fields<'a> = HashMap<&'a str, &'a str>;
+
+/// Fails only if the connection does.
+pub fn scrape(client: &mut Client) -> io::Result<String> {
+    let started = Instant::now();
+    let mut scrape = Scrape { client, out: Exposition::default(), succeeded: BTreeMap::new() };
+    let info = scrape.ask("info", &["everything"])?.map(Info::of).transpose()?.unwrap_or_default();
+    let fields: Fields<'_> = info.fields().collect();
+    scrape.info(&fields);
+    for (name, line) in info.fields().filter(|(_, line)| line.contains('=')) {
+        scrape.info_line(name, line, &fields);
+    }
+    if fields.get("redis_mode") == Some(&"sentinel") {
+        scrape.sentinel()?;
+    } else {
+        scrape.histograms(&fields)?;
+        scrape.latency_spikes()?;
+        scrape.slowlog()?;
+    }
+    if fields.get("cluster_enabled") == Some(&"1") {
+        scrape.cluster()?;
+    }
+    let Scrape { mut out, succeeded, .. } = scrape;
+    for (command, success) in succeeded {
+        let help = "Whether the node executed this command of the scrape.";
+        out.gauge("basalt_scrape_command_success", help, &[("cmd", command)], success.into());
+    }
+    out.gauge("redis_up", "Whether the node answered INFO.", &[], (!fields.is_empty()).into());
+    let seconds = started.elapsed().as_secs_f64();
+    out.gauge("redis_exporter_last_scrape_duration_seconds", "Duration of this scrape.", &[], seconds);
+    Ok(out.into_text())
+}
+
+struct Scrape<'a> {
+    client: &'a mut Client,
+    out: Exposition,
+    /// By command, as ACL rules spell it.
+    succeeded: BTreeMap<&'static str, bool>,
+}
+
+impl Scrape<'_> {
+    /// `None` if the node does not execute the command.
+    fn ask(&mut self, command: &'static str, args: &[&str]) -> io::Result<Option<Reply>> {
+        let words: Vec<&str> = command.split('|').chain(args.iter().copied()).collect();
+        let reply = self.client.ask(&words)?;
+        // NOQUORUM is a result of SENTINEL CKQUORUM.
+        let success = !matches!(&reply, Reply::Error(text) if !text.starts_with("NOQUORUM"));
+        *self.succeeded.entry(command).or_insert(true) &= success;
+        Ok(success.then_some(reply))
+    }
+
+    /// Adds those of `metrics` whose field is there.
+    fn add(&mut self, source: &str, metrics: &[Metric], fields: &Fields<'_>, labels: &Labels<'_>) {
+        for Metric { field, name, kind, divisor } in metrics {
+            if let Some(value) = number(fields, field) {
+                self.out.family(*kind, name, &format!("From {field} of {source}.")).sample("", labels, value / divisor);
+            }
+        }
+    }
+
+    fn info(&mut self, info: &Fields<'_>) {
+        self.add("INFO", table::INFO, info, &[]);
+        self.add("INFO", table::LINK, info, &labels(table::PRIMARY, info));
+        for (name, fields) in table::IDENTITIES {
+            if fields.first().is_some_and(|(_, field)| info.contains_key(field)) {
+                self.out.gauge(name, "Fields of INFO, as labels.", &labels(fields, info), 1.0);
+            }
+        }
+        // INFO leaves out empty databases, but the sum of an empty node's keys should be 0, not absent.
+        if info.contains_key("role") && !info.contains_key("db0") {
+            self.info_line("db0", "keys=0,expires=0", info);
+        }
+        if let Some((now_us, uptime_s)) = number(info, "server_time_usec").zip(number(info, "uptime_in_seconds")) {
+            self.out.gauge(
+                "redis_start_time_seconds",
+                "Unix time of the start.",
+                &[],
+                (now_us / 1e6).floor() - uptime_s,
+            );
+        }
+    }
+
+    fn info_line(&mut self, name: &str, line: &str, info: &Fields<'_>) {
+        for lines in table::LINES {
+            let Some(key) = name.strip_prefix(lines.prefix) else { continue };
+            let fields = assignments(line).collect();
+            let mut labels = labels(lines.labels, &fields);
+            match lines.key {
+                Key::None => {}
+                Key::WithoutPrefix(label) => labels.push((label, key)),
+                Key::WithPrefix(label) => labels.push((label, name)),
+            }
+            self.add(&format!("the {}* lines of INFO", lines.prefix), lines.metrics, &fields, &labels);
+        }
+        if let Some(command) = name.strip_prefix("latency_percentiles_usec_") {
+            let family = self.out.family(Kind::Summary, "redis_latency_percentiles_usec", "From INFO latencystats.");
+            for (percent, micros) in
+                assignments(line).filter_map(|(name, us)| name.strip_prefix('p').zip(us.parse().ok()))
+            {
+                family.sample("", &[("cmd", command), ("quantile", percent)], micros);
+            }
+            totals(family, command, command_stat(info, command, "calls"), command_stat(info, command, "usec"));
+        }
+    }
+
+    fn histograms(&mut self, info: &Fields<'_>) -> io::Result<()> {
+        let Some(reply) = self.ask("latency|histogram", &[])? else { return Ok(()) };
+        let edges = histogram::step_edges_nanos().take(DURATION_BUCKETS);
+        let edges: Vec<_> = edges.map(|nanos| ((nanos / 1000) as f64, (nanos as f64 / 1e9).to_string())).collect();
+        for [command, details] in pairs(&reply) {
+            let (Some(command), [_, _, _, steps]) = (command.text(), items(details)) else { continue };
+            let steps: Vec<_> = pairs(steps).iter().filter_map(|[us, calls]| integer(us).zip(integer(calls))).collect();
+            let up_to = |edge_us: f64| steps.iter().rfind(|(us, _)| *us <= edge_us).map_or(0.0, |(_, calls)| *calls);
+            let (calls, micros) = (up_to(f64::INFINITY), command_stat(info, command, "usec"));
+            let bucket = |family: &mut Family, edge: &str, calls| {
+                family.sample("_bucket", &[("cmd", command), ("le", edge)], calls);
+            };
+
+            let sparse = self.out.family(Kind::Histogram, "redis_commands_latencies_usec", "From LATENCY HISTOGRAM.");
+            steps.iter().for_each(|(us, calls)| bucket(sparse, &us.to_string(), *calls));
+            bucket(sparse, "+Inf", calls);
+            totals(sparse, command, Some(calls), micros);
+
+            let help = "Execution time, in buckets that are the same for all commands and nodes.";
+            let fixed = self.out.family(Kind::Histogram, "basalt_command_duration_seconds", help);
+            edges.iter().for_each(|(us, seconds)| bucket(fixed, seconds, up_to(*us)));
+            bucket(fixed, "+Inf", calls);
+            totals(fixed, command, Some(calls), micros.map(|micros| micros / 1e6));
+        }
+        Ok(())
+    }
+
+    fn latency_spikes(&mut self) -> io::Result<()> {
+        for spike in self.ask("latency|latest", &[])?.iter().flat_map(items) {
+            let [event, Reply::Int(unix_s), Reply::Int(millis), ..] = items(spike) else { continue };
+            let (help, labels) = ("From LATENCY LATEST.", [("event_name", event.text().unwrap_or_default())]);
+            self.out.gauge("redis_latency_spike_last", help, &labels, *unix_s as f64);
+            self.out.gauge("redis_latency_spike_duration_seconds", help, &labels, *millis as f64 / 1e3);
+        }
+        Ok(())
+    }
+
+    fn slowlog(&mut self) -> io::Result<()> {
+        if let Some(Reply::Int(length)) = self.ask("slowlog|len", &[])? {
+            self.out.gauge("redis_slowlog_length", "From SLOWLOG LEN.", &[], length as f64);
+        }
+        if let Some(entries) = self.ask("slowlog|get", &["1"])? {
+            let (id, micros) = match items(&entries).first().map(items) {
+                Some([Reply::Int(id), _, Reply::Int(micros), ..]) => (*id as f64, *micros as f64),
+                _ => (0.0, 0.0),
+            };
+            let help = "From the newest entry of SLOWLOG GET.";
+            self.out.gauge("redis_slowlog_last_id", help, &[], id);
+            self.out.gauge("redis_last_slow_execution_duration_seconds", help, &[], micros / 1e6);
+        }
+        Ok(())
+    }
+
+    fn cluster(&mut self) -> io::Result<()> {
+        let Some(info) = self.ask("cluster|info", &[])?.map(Info::of).transpose()? else { return Ok(()) };
+        let fields: Fields<'_> = info.fields().filter(|(field, _)| field.starts_with("cluster_")).collect();
+        self.add("CLUSTER INFO", table::CLUSTER, &fields, &[]);
+        for field in fields.keys().filter(|field| table::CLUSTER.iter().all(|metric| metric.field != **field)) {
+            if let Some(value) = number(&fields, field) {
+                let name = format!("redis_{}", field.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
+                self.out.gauge(&name, "From CLUSTER INFO.", &[], value);
+            }
+        }
+        Ok(())
+    }
+
+    fn sentinel(&mut self) -> io::Result<()> {
+        for primary in self.ask("sentinel|masters", &[])?.iter().flat_map(items).map(map) {
+            let [Some(name), Some(ip), Some(port)] = ["name", "ip", "port"].map(|field| primary.get(field).copied())
+            else {
+                continue;
+            };
+            let address = format!("{ip}:{port}");
+            let labels = [("master_name", name), ("master_address", &address)];
+            self.add("SENTINEL MASTERS", table::SENTINEL, &primary, &labels);
+            for (command, metric, itself) in [
+                ("sentinel|sentinels", "redis_sentinel_master_ok_sentinels", 1),
+                ("sentinel|replicas", "redis_sentinel_master_ok_slaves", 0),
+            ] {
+                let Some(members) = self.ask(command, &[name])? else { continue };
+                let is_up = |member: &&Reply| map(member).get("flags").is_some_and(|flags| !flags.contains("_down"));
+                let up = items(&members).iter().filter(is_up).count() + itself;
+                self.out.gauge(metric, "Members that are not flagged as down.", &labels, up as f64);
+            }
+            let (message, status) = match self.ask("sentinel|ckquorum", &[name])? {
+                Some(Reply::Simple(message)) => (message, 1.0),
+                Some(Reply::Error(message)) => (message, 0.0),
+                _ => continue,
+            };
+            let labels = [("master_name", name), ("message", &message)];
+            self.out.gauge(
+                "redis_sentinel_master_ckquorum_status",
+                "Whether a failover can be authorized.",
+                &labels,
+                status,
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Ends a command's histogram or summary.
+fn totals(family: &mut Family, command: &str, count: Option<f64>, sum: Option<f64>) {
+    for (suffix, value) in [("_sum", sum), ("_count", count)] {
+        if let Some(value) = value {
+            family.sample(suffix, &[("cmd", command)], value);
+        }
+    }
+}
+
+fn command_stat(info: &Fields<'_>, command: &str, field: &str) -> Option<f64> {
+    number(&assignments(info.get(format!("cmdstat_{command}").as_str())?).collect(), field)
+}
+
+/// A state counts as 1 if it is the good one, and else as 0.
+fn number(fields: &Fields<'_>, field: &str) -> Option<f64> {
+    match *fields.get(field)? {
+        "ok" | "up" => Some(1.0),
+        "err" | "fail" | "down" | "sdown" | "odown" => Some(0.0),
+        text => text.parse().ok(),
+    }
+}
+
+fn labels<'a>(wanted: LabelFields, fields: &Fields<'a>) -> Vec<(&'a str, &'a str)> {
+    wanted.iter().map(|(label, field)| (*label, fields.get(field).copied().unwrap_or_default())).collect()
+}
+
+fn assignments(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    line.split(',').filter_map(|part| part.split_once('='))
+}
+
+fn items(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(items) = reply { items } else { &[] }
+}
+
+fn integer(reply: &Reply) -> Option<f64> {
+    if let Reply::Int(number) = reply { Some(*number as f64) } else { None }
+}
+
+fn pairs(reply: &Reply) -> &[[Reply; 2]] {
+    items(reply).as_chunks().0
+}
+
+fn map(reply: &Reply) -> Fields<'_> {
+    pairs(reply).iter().filter_map(|[name, value]| name.text().zip(value.text())).collect()
+}

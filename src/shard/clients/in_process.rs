@@ -1,0 +1,95 @@
+//! Clients that are threads of this process and act for a remote peer: the HTTP server's.
+//!
+//! Guarantees
+//! - a connection is a socket pair, so it needs no listener and no other process can make one
+//! - the client has the addresses of its peer, for protected mode, CLIENT LIST and ACL LOG
+//! - `maxclients` does not refuse it, so that a full node can be monitored. The caller bounds the number of its connections
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::config::Config;
+use crate::net::Ends;
+use crate::runtime::Signal;
+use crate::shard::listeners::LISTENER_IN_PROCESS;
+use crate::shard::{Arrival, Shard, ShardIo};
+
+/// Token of the signal that the first shard watches.
+pub const SIGNAL_TOKEN: u32 = 1;
+/// Connections that wait for the first shard. More are refused.
+const MAX_WAITING: usize = 32;
+
+/// Whether a client may use a node whose default user has no password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenNode {
+    /// As far as protected mode allows.
+    Allowed,
+    Refused,
+}
+
+/// Where threads connect to the node.
+pub struct InProcess {
+    signal: Signal,
+    state: Mutex<State>,
+}
+
+struct State {
+    waiting: Vec<(Arrival, OpenNode)>,
+    config: Arc<Config>,
+}
+
+impl InProcess {
+    pub fn new(config: Arc<Config>) -> io::Result<InProcess> {
+        Ok(InProcess { signal: Signal::new()?, state: Mutex::new(State { waiting: Vec::new(), config }) })
+    }
+
+    /// A connection that the node refuses is closed without a reply.
+    pub fn connect(&self, ends: Ends, open_node: OpenNode) -> io::Result<UnixStream> {
+        let (own, other) = UnixStream::pair()?;
+        let mut state = self.state();
+        if state.waiting.len() >= MAX_WAITING {
+            return Err(io::Error::other("the first shard does not accept connections"));
+        }
+        state.waiting.push((Arrival { fd: other.into(), ends, listener: LISTENER_IN_PROCESS }, open_node));
+        drop(state);
+        self.signal.raise();
+        Ok(own)
+    }
+
+    /// The current configuration.
+    pub fn config(&self) -> Arc<Config> {
+        self.state().config.clone()
+    }
+
+    pub(in crate::shard) fn set_config(&self, config: Arc<Config>) {
+        self.state().config = config;
+    }
+
+    /// Makes the shard of `io` accept these connections.
+    pub fn listen(&self, io: &mut ShardIo) {
+        io.watch(SIGNAL_TOKEN, self.signal.fd());
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Shard {
+    #[cold]
+    pub(super) fn accept_in_process(&mut self, io: &mut ShardIo) {
+        let Some(in_process) = &self.shared.in_process else { return };
+        in_process.signal.take();
+        let waiting = std::mem::take(&mut in_process.state().waiting);
+        for (arrival, open_node) in waiting {
+            let default = self.access.users.default_user();
+            let is_open = default.is_enabled() && default.takes_any_password();
+            if self.is_protected_from(&arrival.ends) || (is_open && open_node == OpenNode::Refused) {
+                self.metrics.stats.counters.connections_rejected += 1;
+            } else {
+                self.assign_to_shard(io, arrival);
+            }
+        }
+    }
+}
