@@ -1,0 +1,83 @@
+groups:
+  - name: basalt
+    rules:
+      - alert: BasaltDown
+        expr: up{job="basalt"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} cannot be scraped"}
+      - alert: BasaltScrapeIncomplete
+        expr: basalt_scrape_command_success == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} refuses {{ $labels.cmd }} to the scraper"}
+      - alert: BasaltCoreSaturated
+        expr: rate(basalt_core_cpu_seconds_total[5m]) > 0.9
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} uses over 90 % of core {{ $labels.core }}"}
+      - alert: BasaltSlowCommands
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(basalt_command_duration_seconds_bucket{cmd!~"info|latency.*|slowlog.*"}[5m]))) > 0.01
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} takes over 10 ms for 1 % of its commands"}
+      - alert: BasaltMemoryNearlyFull
+        expr: (redis_memory_used_bytes / (redis_memory_max_bytes > 0) and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is above 90 % of maxmemory and does not evict"}
+      - alert: BasaltTooManyClients
+        expr: redis_connected_clients / redis_max_clients > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is above 90 % of maxclients"}
+      - alert: BasaltRejectsConnections
+        expr: increase(redis_rejected_connections_total[5m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} rejects connections"}
+      - alert: BasaltSnapshotFailed
+        expr: redis_rdb_last_bgsave_status == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} could not save its snapshot"}
+      - alert: BasaltAppendOnlyFileFailed
+        expr: redis_aof_last_write_status == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} cannot write its append-only file"}
+      - alert: BasaltJournalBehind
+        expr: basalt_journal_pending_bytes > 8e6
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} gets writes faster than its replication thread takes them"}
+      - alert: BasaltReplicaDisconnected
+        expr: redis_master_link_up == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has no link to its primary"}
+      - alert: BasaltReplicaLags
+        expr: redis_connected_slave_lag_seconds{slave_state="online"} > 10
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} gets no acknowledgements from {{ $labels.slave_ip }}:{{ $labels.slave_port }}"}
+      - alert: BasaltSentinelPrimaryDown
+        expr: min without (master_status) (redis_sentinel_master_status) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} sees the primary of {{ $labels.master_name }} down"}
+      - alert: BasaltSentinelNoQuorum
+        expr: min without (message) (redis_sentinel_master_ckquorum_status) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} could not fail over {{ $labels.master_name }}"}
+      - alert: BasaltClusterDown
+        expr: redis_cluster_state == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} sees the cluster down"}
+      - alert: BasaltCertificateExpires
+        expr: basalt_tls_server_cert_expires_in_seconds / 86400 < 14
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has a certificate that expires within 14 days"}
