@@ -30,8 +30,8 @@ def run(command, check=True, **more):
     return subprocess.run(command.split(), cwd=work, check=check, capture_output=True, text=True, **more)
 
 
-def spawn(command):
-    processes.append(subprocess.Popen(command.split(), cwd=work, stdout=subprocess.DEVNULL))
+def spawn(command, **more):
+    processes.append(subprocess.Popen(command.split(), cwd=work, stdout=subprocess.DEVNULL, **more))
     return processes[-1]
 
 
@@ -77,7 +77,7 @@ def start_nodes():
     start_node(SENTINEL, [f"sentinel {line}" for line in group], "--sentinel")
     run(cli(PRIMARY, "no-such-command"), check=False)
     for port, command in [(PRIMARY, "mset a 1 b 2"), (PRIMARY, "get a"), (PRIMARY, "set c 1 ex 9"), (REPLICA, "get b"), (CLUSTER, "incr a")]:
-        spawn(cli(port, f"-r -1 -i 0.01 {command}"))
+        spawn(cli(port, f"-r -1 -i 0.01 {command}"), stderr=subprocess.DEVNULL)
     return primary
 
 
