@@ -3,10 +3,13 @@
 //! All of it is a client of the node and speaks RESP to it: access control applies, and the cores do nothing for it but answer commands.
 
 pub mod client;
+mod console;
 mod group;
 mod healthcheck;
 pub mod http;
 mod metrics;
+mod sample;
+mod top;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -18,6 +21,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
         "--join" => (group::join_command(), group::join),
         "--hand-over" => (group::hand_over_command(), group::hand_over),
         "--healthcheck" => (healthcheck::command(), healthcheck::run),
+        "top" => (top::command(), top::run),
         _ => return None,
     };
     // Never clap's exit code 2, which container engines reserve.

@@ -217,6 +217,40 @@ impl SignalFd {
     }
 }
 
+// The terminal
+
+/// Columns and lines of standard output, if that is a terminal that knows them.
+pub fn terminal_size() -> Option<(usize, usize)> {
+    let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
+    // SAFETY: this request fills a `winsize`, here a live local.
+    checked(unsafe { libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &mut size) }).ok()?;
+    (size.ws_col > 0 && size.ws_row > 0).then_some((size.ws_col.into(), size.ws_row.into()))
+}
+
+/// While this lives, standard input delivers each key at once, without echo and without turning any into a signal.
+pub struct RawTerminal(libc::termios);
+
+impl RawTerminal {
+    pub fn new() -> io::Result<RawTerminal> {
+        // SAFETY: an all-zero `termios` is valid, and the calls read or fill live locals.
+        unsafe {
+            let mut before: libc::termios = mem::zeroed();
+            checked(libc::tcgetattr(libc::STDIN_FILENO, &mut before))?;
+            let mut raw = before;
+            libc::cfmakeraw(&mut raw);
+            checked(libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &raw))?;
+            Ok(RawTerminal(before))
+        }
+    }
+}
+
+impl Drop for RawTerminal {
+    fn drop(&mut self) {
+        // SAFETY: the call reads a live field. It fails only if the terminal is gone.
+        unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &self.0) };
+    }
+}
+
 // Text
 
 /// `number` as `%.*g` prints it. The buffer suffices for a precision of up to 24.

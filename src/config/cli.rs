@@ -144,6 +144,7 @@ Examples:
   basalt --join --help                          how to start a node in the role that Sentinels give it
   basalt --hand-over --help                     how to have Sentinels replace a primary before it ends
   basalt --healthcheck ready -p 7777            exits with 0 if that node can serve
+  basalt top -p 7777                            shows what that node is doing
   basalt check-rdb dump.rdb                     checks a file, as redis-check-rdb does
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does
 ";

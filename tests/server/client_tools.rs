@@ -143,7 +143,7 @@ fn mass_insertion_through_a_pipe() {
 }
 
 /// A terminal of our own, since hints appear only on one.
-fn terminal() -> (File, OwnedFd) {
+pub fn terminal() -> (File, OwnedFd) {
     let (mut ours, mut theirs) = (0, 0);
     let size = libc::winsize { ws_row: 25, ws_col: 120, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: both descriptors are written by the call, the unused pointers may be null, `size` lives through it.

@@ -20,3 +20,4 @@ mod sessions;
 mod slot_moves;
 mod startup;
 mod tls;
+mod top;

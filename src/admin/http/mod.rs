@@ -19,6 +19,7 @@ use socket2::Socket;
 use tracing::{debug, warn};
 
 use super::client::Client;
+use super::console::{self, Console};
 use super::metrics;
 use crate::acl::DEFAULT_USER;
 use crate::config::Config;
@@ -42,11 +43,13 @@ const METRICS_PATH: &str = "/metrics";
 /// Serves until the process ends.
 pub fn start(listeners: impl IntoIterator<Item = OwnedFd>, node: &Arc<InProcess>) -> io::Result<()> {
     let connections = Arc::new(Connections::default());
+    let console = Arc::new(Console::default());
     for listener in listeners {
         let (listener, connections, node) = (Socket::from(listener), connections.clone(), node.clone());
+        let console = console.clone();
         thread::Builder::new().name("http-listener".into()).spawn(move || {
             loop {
-                if let Err(error) = accept(&listener, &connections, node.clone())
+                if let Err(error) = accept(&listener, &connections, node.clone(), console.clone())
                     && !matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted)
                 {
                     warn!("Accepting a connection on 'metrics-port' failed: {error}");
@@ -58,13 +61,18 @@ pub fn start(listeners: impl IntoIterator<Item = OwnedFd>, node: &Arc<InProcess>
     Ok(())
 }
 
-fn accept(listener: &Socket, connections: &Arc<Connections>, node: Arc<InProcess>) -> io::Result<()> {
+fn accept(
+    listener: &Socket,
+    connections: &Arc<Connections>,
+    node: Arc<InProcess>,
+    console: Arc<Console>,
+) -> io::Result<()> {
     let (socket, peer) = listener.accept()?;
     let peer = peer.as_socket().ok_or(io::ErrorKind::Unsupported)?;
     net::prepare_tcp(&socket, Duration::ZERO);
     // The socket forgets its peer when it is reset, and a client without one counts as local.
     let ends = net::Ends { peer: Some(peer), ..net::ends(&socket) };
-    let exchange = Exchange { slot: connections.admit(socket, peer.ip()), ends, config: node.config(), node };
+    let exchange = Exchange { slot: connections.admit(socket, peer.ip()), ends, config: node.config(), node, console };
     let serve = move || match exchange.serve() {
         Ok(()) => {}
         Err(error) if tls::is_failure(&error) => tls::log_failure(Some(peer), error),
@@ -79,6 +87,7 @@ struct Exchange {
     ends: net::Ends,
     config: Arc<Config>,
     node: Arc<InProcess>,
+    console: Arc<Console>,
 }
 
 impl Exchange {
@@ -146,7 +155,15 @@ impl Exchange {
         }
         let (content_type, body) = match request.path.as_str() {
             METRICS_PATH => (metrics::CONTENT_TYPE, metrics::scrape(client)),
-            _ => return Response::bare(NOT_FOUND),
+            _ if !self.config.metrics_console => return Response::bare(NOT_FOUND),
+            "/console.json" => {
+                let user = request.credentials.as_ref().map(|login| login.user.as_slice()).unwrap_or_default();
+                ("application/json", self.console.json(user, client))
+            }
+            path => {
+                let Some((content_type, body)) = console::asset(path) else { return Response::bare(NOT_FOUND) };
+                return Response::new(OK, content_type, body).with_header("Content-Security-Policy", console::POLICY);
+            }
         };
         match body {
             Ok(body) => Response::new(OK, content_type, body),

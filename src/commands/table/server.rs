@@ -277,7 +277,7 @@ const HOTKEYS: &[Command] = &[
     hotkeys("start", -2)
         .about("8.6.0", CONSTANT, "Begins to track keys by processor time, network traffic or both.")
         .syntax(
-            "METRICS <count [CPU] [NET]> [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS <count slot [slot ...]>]",
+            "METRICS <count [CPU] [NET]> [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS <count slot [slot ...]>] [BACKGROUND]",
         ),
     hotkeys("stop", 2).about("8.6.0", CONSTANT, "Ends tracking, and keeps the results."),
     help(Group::Server, Handler::Server(Server::HotKeys), "8.6.1"),

@@ -75,6 +75,10 @@ impl HotKeys {
         self.stopped.is_none()
     }
 
+    pub fn is_background(&self) -> bool {
+        self.options.is_background
+    }
+
     /// Whether it is still active although its DURATION has passed.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         self.is_active() && self.options.duration_ms.is_some_and(|duration| now_ms >= self.started.unix_ms + duration)
@@ -168,6 +172,7 @@ fn totals(first: &HotKeys, cores: &[HotKeys], now: Times) -> Vec<(&'static str, 
         (options.cpu, "total-cpu-time-user-ms", end.cpu.user_us.saturating_sub(start.cpu.user_us) / 1000),
         (options.cpu, "total-cpu-time-sys-ms", end.cpu.sys_us.saturating_sub(start.cpu.sys_us) / 1000),
         (options.net, "total-net-bytes", sampled.bytes),
+        (options.is_background, "background", 1),
     ];
     fields.into_iter().filter(|(is_shown, ..)| *is_shown).map(|(_, name, value)| (name, value)).collect()
 }

@@ -25,6 +25,8 @@ pub struct Options {
     pub(super) sample_ratio: usize,
     /// Sorted; `None` for all.
     pub(super) slots: Option<Vec<u16>>,
+    /// Basalt's own, for monitoring tools: the run gives way to any START or RESET, and never replaces an ordinary run's result.
+    pub is_background: bool,
 }
 
 impl Options {
@@ -32,6 +34,11 @@ impl Options {
         let mut options = Options { count: DEFAULT_COUNT, sample_ratio: 1, ..Options::default() };
         let mut at = options.parse_metrics(args)?;
         while at < args.len() {
+            if args.is(at, "background") {
+                options.is_background = true;
+                at += 1;
+                continue;
+            }
             let value = args.opt(at + 1).ok_or(Error::Syntax)?;
             if args.is(at, "count") {
                 options.count = bounded("COUNT", value, MAX_COUNT)?;

@@ -50,10 +50,13 @@ pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 
 /// As in Redis, a session in progress is reported before wrong options are.
 async fn start(core: Rc<Core<Shard>>, options: Result<Options, Error>) -> Outcome {
-    if is_active(&core) {
+    if is_ordinary(&core) && is_active(&core) {
         return Err(Error::text("ERR hotkey tracking session already in progress"));
     }
     let (options, now, hasher) = (options?, read_times(), RandomState::new());
+    if options.is_background && is_ordinary(&core) {
+        return Err(Error::text("ERR hotkey tracking results are kept, reset them first"));
+    }
     let fresh = move || HotKeys::new(options.clone(), now, hasher.clone(), random_u64());
     on_all(&core, move |shard, _| shard.metrics.set_hot_keys(Some(fresh()))).await;
     Ok(())
@@ -67,7 +70,7 @@ async fn stop(core: Rc<Core<Shard>>) -> bool {
 }
 
 async fn reset(core: Rc<Core<Shard>>) -> Outcome {
-    if is_active(&core) {
+    if is_ordinary(&core) && is_active(&core) {
         return Err(Error::text("ERR hotkey tracking session in progress, stop tracking first"));
     }
     on_all(&core, |shard, _| shard.metrics.set_hot_keys(None)).await;
@@ -81,6 +84,11 @@ async fn collect(core: Rc<Core<Shard>>) -> Vec<HotKeys> {
         shard.metrics.hot_keys().cloned()
     });
     cores.await.into_iter().flatten().collect()
+}
+
+/// Whether there is a run, active or not, that was started without BACKGROUND.
+fn is_ordinary(core: &Core<Shard>) -> bool {
+    core.with(|shard, _| shard.metrics.hot_keys().is_some_and(|run| !run.is_background()))
 }
 
 fn is_active(core: &Core<Shard>) -> bool {

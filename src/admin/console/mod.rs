@@ -1,0 +1,75 @@
+//! The console page: three static files, and the JSON that the script asks for.
+//!
+//! Each user has a sampler of their own, so nobody sees what was read with another's permissions. Viewers with the same user share it.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use serde_json::{Value, json};
+
+use super::client::Client;
+use super::sample::Sampler;
+use super::sample::frame::{Figure, Frame, Panel, Point, Row, Topic};
+
+/// The page's Content-Security-Policy.
+pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+/// With more users, the one that has not asked for longest loses their history.
+const MAX_USERS: usize = 16;
+
+/// Content type and content.
+pub fn asset(path: &str) -> Option<(&'static str, &'static str)> {
+    match path {
+        "/" => Some(("text/html; charset=utf-8", include_str!("console.html"))),
+        "/console.css" => Some(("text/css; charset=utf-8", include_str!("console.css"))),
+        "/console.js" => Some(("text/javascript; charset=utf-8", include_str!("console.js"))),
+        _ => None,
+    }
+}
+
+type SharedSampler = Arc<Mutex<Sampler>>;
+
+#[derive(Default)]
+pub struct Console {
+    /// By user, most recently used first.
+    samplers: Mutex<VecDeque<(Vec<u8>, SharedSampler)>>,
+}
+
+impl Console {
+    /// The body of `/console.json`. `client` must be logged in as `user`.
+    pub fn json(&self, user: &[u8], client: &mut Client) -> io::Result<String> {
+        let sampler = self.sampler_of(user);
+        let mut sampler = sampler.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut body = to_json(sampler.sample(client)?);
+        body["intervalMs"] = (sampler.interval().as_millis() as u64).into();
+        Ok(body.to_string())
+    }
+
+    fn sampler_of(&self, user: &[u8]) -> SharedSampler {
+        let mut samplers = self.samplers.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = samplers.iter().position(|(name, _)| name == user).and_then(|at| samplers.remove(at));
+        let (name, sampler) = known.unwrap_or_else(|| (user.to_vec(), Arc::default()));
+        samplers.truncate(MAX_USERS - 1);
+        samplers.push_front((name, sampler.clone()));
+        sampler
+    }
+}
+
+fn to_json(frame: &Frame) -> Value {
+    let figure = |figure: &Figure| json!({"label": figure.label, "value": figure.value, "detail": figure.detail});
+    let point = |point: &Point| json!({"ms": point.unix_ms, "ops": point.operations.round(), "us": point.latency_us});
+    let row = |row: &Row| json!({"cells": row.cells, "bar": row.bar, "depth": row.depth, "alarming": row.is_alarming});
+    let panel = |(topic, panel): &(Topic, Panel)| {
+        let rows: Value = panel.rows.iter().map(row).collect();
+        json!({"title": topic.title(), "columns": topic.columns(), "note": panel.note, "rows": rows})
+    };
+    json!({
+        "facts": frame.facts,
+        "figures": frame.figures.iter().map(figure).collect::<Value>(),
+        "history": frame.history.iter().map(point).collect::<Value>(),
+        "latencyProblem": frame.latency_problem,
+        "panels": frame.panels.iter().map(panel).collect::<Value>(),
+    })
+}

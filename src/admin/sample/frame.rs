@@ -1,0 +1,158 @@
+//! What a sample looks like: figures and tables as text, so that the page and the terminal agree in every word and unit.
+
+use std::fmt::Write;
+
+/// Longer keys, names and command lines are cut.
+const MAX_TEXT_BYTES: usize = 120;
+
+#[derive(Clone, Default)]
+pub struct Frame {
+    /// Role, port, version, uptime.
+    pub facts: Vec<String>,
+    pub figures: Vec<Figure>,
+    /// Oldest first.
+    pub history: Vec<Point>,
+    /// Why there are no percentiles, or nothing.
+    pub latency_problem: String,
+    pub panels: Vec<(Topic, Panel)>,
+}
+
+#[derive(Clone)]
+pub struct Figure {
+    pub label: &'static str,
+    pub value: String,
+    pub detail: String,
+}
+
+#[derive(Clone, Copy)]
+pub struct Point {
+    /// By the node's clock.
+    pub unix_ms: u64,
+    pub operations: f64,
+    /// Upper bounds of p50, p99 and p99.9; `None` if no command ran.
+    pub latency_us: Option<[u64; 3]>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Topic {
+    Cores,
+    Replication,
+    HotKeys,
+    HotSlots,
+    Memory,
+    Clients,
+    Slow,
+}
+
+impl Topic {
+    pub fn title(self) -> &'static str {
+        match self {
+            Topic::Cores => "Cores",
+            Topic::Replication => "Replication",
+            Topic::HotKeys => "Hot keys",
+            Topic::HotSlots => "Hot slots",
+            Topic::Memory => "Memory by type",
+            Topic::Clients => "Clients",
+            Topic::Slow => "Slow commands",
+        }
+    }
+
+    /// The first column is a name of any length, the others are short.
+    pub fn columns(self) -> &'static [&'static str] {
+        match self {
+            Topic::Cores => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
+            Topic::Replication => &["Node", "State", "Behind", "Heard"],
+            Topic::HotKeys => &["Key", "Core", "Share"],
+            Topic::HotSlots => &["Slot", "Core", "Share"],
+            Topic::Memory => &["Type", "Keys", "Size"],
+            Topic::Clients => &["Client", "Last", "Memory", "Ops/s"],
+            Topic::Slow => &["Command", "Ago", "Took"],
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Panel {
+    /// What the rows mean, or why there are none.
+    pub note: String,
+    pub rows: Vec<Row>,
+}
+
+impl Panel {
+    pub fn saying(note: impl Into<String>) -> Panel {
+        Panel { note: note.into(), rows: Vec::new() }
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Row {
+    pub cells: Vec<String>,
+    /// The length of a bar, from 0 to 1.
+    pub bar: Option<f64>,
+    /// The level in a tree.
+    pub depth: usize,
+    pub is_alarming: bool,
+}
+
+impl Row {
+    pub fn new<const N: usize>(cells: [String; N]) -> Row {
+        Row { cells: cells.into(), ..Row::default() }
+    }
+
+    pub fn with_bar(self, part: f64, whole: f64) -> Row {
+        Row { bar: Some(share(part, whole)), ..self }
+    }
+}
+
+pub fn share(part: f64, whole: f64) -> f64 {
+    if whole > 0.0 { (part / whole).clamp(0.0, 1.0) } else { 0.0 }
+}
+
+/// Printable ASCII, with `\xNN` for other bytes: no escape sequences, no changes of direction, one column a character.
+pub fn printable(text: impl AsRef<[u8]>) -> String {
+    let mut shown = String::new();
+    for &byte in text.as_ref() {
+        match byte {
+            _ if shown.len() >= MAX_TEXT_BYTES => return shown + "…",
+            b' '..=b'~' => shown.push(byte.into()),
+            _ => write!(shown, "\\x{byte:02x}").expect("a String accepts all text"),
+        }
+    }
+    shown
+}
+
+pub fn count(number: f64) -> String {
+    scaled(number, 1000.0, &["", " k", " M", " G"])
+}
+
+pub fn bytes(number: f64) -> String {
+    scaled(number, 1024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
+}
+
+pub fn microseconds(number: f64) -> String {
+    scaled(number, 1000.0, &[" µs", " ms", " s"])
+}
+
+pub fn percent(share: f64) -> String {
+    format!("{:.1} %", share * 100.0)
+}
+
+pub fn age(seconds: f64) -> String {
+    match seconds as u64 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds @ ..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
+    let mut unit = 0;
+    while number >= step && unit + 1 < units.len() {
+        number /= step;
+        unit += 1;
+    }
+    let decimals = usize::from(unit > 0 && number < 100.0);
+    // An empty sum is negative zero.
+    format!("{:.decimals$}{}", number.abs(), units[unit])
+}

@@ -1,0 +1,91 @@
+//! Hot keys and their slots, from short runs of HOTKEYS.
+//!
+//! The runs are BACKGROUND ones, which give way to an operator's. While the node has an operator's run or its result, that is shown.
+
+use std::collections::BTreeMap;
+
+use super::frame::{Panel, Row, age, percent, printable, share};
+use super::{Client, Failure, MAX_ROWS, Reading, Reply, ask, bulk, entry, items, number, pairs};
+use crate::slots::slot_of;
+
+/// A run of a second starts in one of so many samples: while it lasts, each command costs a little more.
+const TURN: u64 = 10;
+/// A result of another viewer's run is used if it is younger than this.
+const FRESH_SECONDS: f64 = 9.0;
+/// The sample ratio is chosen so that a run counts the keys of about so many commands.
+const SAMPLED_COMMANDS: f64 = 5000.0;
+
+#[derive(Default)]
+pub struct Hot {
+    /// Of keys and of slots; `None` until the first result.
+    panels: Option<[Panel; 2]>,
+    /// The node has no newer result before the next turn.
+    is_settled: bool,
+    /// This sampler has started a run and not read its result.
+    has_started: bool,
+}
+
+impl Hot {
+    pub(super) fn sample(&mut self, client: &mut Client, now: &Reading, turn: u64) -> Result<[Panel; 2], Failure> {
+        if !self.is_settled || turn.is_multiple_of(TURN) {
+            self.refresh(client, now)?;
+        }
+        Ok(self.panels.clone().unwrap_or_else(|| ["Measuring…"; 2].map(Panel::saying)))
+    }
+
+    fn refresh(&mut self, client: &mut Client, now: &Reading) -> Result<(), Failure> {
+        self.is_settled = false;
+        let reply = ask(client, &["HOTKEYS", "GET"])?;
+        let Some(report) = items(&reply).first() else { return self.start(client, now) };
+        let figure = |name| number(entry(report, name));
+        let seconds = now.unix_seconds() - figure("collection-start-time-unix-ms") / 1000.0;
+        let origin = if figure("background") == 0.0 {
+            format!("manual run of {} ago, until HOTKEYS RESET", age(seconds))
+        } else if figure("tracking-active") != 0.0 {
+            return Ok(());
+        } else if seconds >= FRESH_SECONDS && !self.has_started {
+            return self.start(client, now);
+        } else {
+            "sampled".to_owned()
+        };
+        self.panels = Some(panels(report, now, &origin));
+        (self.is_settled, self.has_started) = (true, false);
+        Ok(())
+    }
+
+    fn start(&mut self, client: &mut Client, now: &Reading) -> Result<(), Failure> {
+        let ratio = (now.number("instantaneous_ops_per_sec") / SAMPLED_COMMANDS).max(1.0) as u32;
+        let command = format!("HOTKEYS START METRICS 1 CPU COUNT 64 DURATION 1 SAMPLE {ratio} BACKGROUND");
+        ask(client, &command.split(' ').collect::<Vec<_>>())?;
+        self.has_started = true;
+        Ok(())
+    }
+}
+
+fn panels(report: &Reply, now: &Reading, origin: &str) -> [Panel; 2] {
+    let (metric, ranking, total) = match entry(report, "by-cpu-time-us") {
+        Reply::Null => ("traffic", entry(report, "by-net-bytes"), "net-bytes-all-commands-all-slots"),
+        ranking => ("command time", ranking, "all-commands-all-slots-us"),
+    };
+    let keys: Vec<(&[u8], f64)> = pairs(ranking).map(|(key, weight)| (bulk(key), number(weight))).collect();
+    if keys.is_empty() {
+        return [&format!("No key was used ({origin})"); 2].map(Panel::saying);
+    }
+    let mut slots = BTreeMap::<u16, f64>::new();
+    for (key, weight) in &keys {
+        *slots.entry(slot_of(key)).or_default() += weight;
+    }
+    let sampled = number(entry(report, total)) / number(entry(report, "sample-ratio"));
+    let total = sampled.max(slots.values().sum());
+    let ranked = |note, mut all: Vec<(String, u16, f64)>| {
+        all.sort_by(|a, b| b.2.total_cmp(&a.2));
+        let most = all.first().map_or(0.0, |first| first.2);
+        let row = |(name, slot, weight)| {
+            Row::new([name, now.core_of(slot), percent(share(weight, total))]).with_bar(weight, most)
+        };
+        Panel { note, rows: all.into_iter().take(MAX_ROWS).map(row).collect() }
+    };
+    let by_key = keys.iter().map(|&(key, weight)| (printable(key), slot_of(key), weight)).collect();
+    let by_slot = slots.into_iter().map(|(slot, weight)| (slot.to_string(), slot, weight)).collect();
+    [ranked(format!("by {metric}, {origin}"), by_key), ranked("sums of the hottest keys".into(), by_slot)]
+}

@@ -1,0 +1,75 @@
+//! Percentiles of the commands that ran between two replies to LATENCY HISTOGRAM.
+
+use std::collections::BTreeMap;
+
+use super::{Client, Failure, ask, entry, number, pairs};
+
+const QUANTILES: [f64; 3] = [0.5, 0.99, 0.999];
+/// The sampler's own commands, which would be the whole tail on a quiet node.
+const LEFT_OUT: [&str; 10] = [
+    "info",
+    "latency|histogram",
+    "slowlog|get",
+    "hotkeys|get",
+    "hotkeys|start",
+    "client|list",
+    "memory|usage",
+    "scan",
+    "auth",
+    "hello",
+];
+
+/// Calls by the upper edge of their bucket in microseconds.
+type Buckets = BTreeMap<u64, f64>;
+
+#[derive(Default)]
+pub struct Latency {
+    before: Option<Buckets>,
+}
+
+impl Latency {
+    pub(super) fn sample(&mut self, client: &mut Client) -> Result<Option<[u64; 3]>, Failure> {
+        let before = self.before.take();
+        let commands = ask(client, &["LATENCY", "HISTOGRAM"])?;
+        let now = self.before.insert(Buckets::new());
+        for (_, command) in pairs(&commands).filter(|(name, _)| !LEFT_OUT.contains(&name.text().unwrap_or_default())) {
+            let mut below = 0.0;
+            for (edge, cumulative) in pairs(entry(command, "histogram_usec")) {
+                *now.entry(number(edge) as u64).or_default() += number(cumulative) - below;
+                below = number(cumulative);
+            }
+        }
+        Ok(before.and_then(|before| percentiles(&before, now)))
+    }
+}
+
+/// `None` without new calls, and after a reset.
+fn percentiles(before: &Buckets, now: &Buckets) -> Option<[u64; 3]> {
+    if before.iter().any(|(edge, calls)| now.get(edge) < Some(calls)) {
+        return None;
+    }
+    let new = || now.iter().map(|(edge, calls)| (*edge, calls - before.get(edge).unwrap_or(&0.0)));
+    let total: f64 = new().map(|(_, calls)| calls).sum();
+    let [p50, p99, p999] = QUANTILES.map(|quantile| {
+        let mut seen = 0.0;
+        new().find_map(|(edge, calls)| {
+            seen += calls;
+            (seen > 0.0 && seen >= total * quantile).then_some(edge)
+        })
+    });
+    Some([p50?, p99?, p999?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_calls_count() {
+        let before = Buckets::from([(1, 1e6), (528, 500.0)]);
+        let now = Buckets::from([(1, 1e6), (4, 900.0), (16, 95.0), (528, 505.0)]);
+        assert_eq!(percentiles(&before, &now), Some([4, 16, 528]));
+        assert_eq!(percentiles(&now, &now), None);
+        assert_eq!(percentiles(&now, &before), None);
+    }
+}

@@ -1,0 +1,98 @@
+//! An estimate of the memory by type in the database with the most keys.
+//!
+//! Each turn reads one page of SCAN, once for each type, and measures a few keys of each. TYPE would count as a keyspace hit, and
+//! RANDOMKEY would lock all cores. A few large keys among very many small ones are likely to be missed.
+
+use std::collections::VecDeque;
+
+use super::frame::{Panel, Row, bytes, count};
+use super::{Client, Failure, Reading, Reply, ask, bulk, items};
+
+const TYPES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
+const PAGE_KEYS: &str = "200";
+/// Keys of one type that are measured in a page.
+const MAX_MEASURED: usize = 6;
+/// Older pages leave the estimate.
+const MAX_PAGES: usize = 24;
+
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    keys: f64,
+    bytes: f64,
+}
+
+#[derive(Default)]
+pub struct Memory {
+    database: u32,
+    cursor: u64,
+    /// Newest first.
+    pages: VecDeque<[Usage; TYPES.len()]>,
+}
+
+impl Memory {
+    pub(super) fn sample(&mut self, client: &mut Client, now: &Reading) -> Result<Panel, Failure> {
+        let Some((database, keys)) = now.databases().max_by(|a, b| a.1.total_cmp(&b.1)) else {
+            *self = Memory::default();
+            return Ok(Panel::saying("No keys"));
+        };
+        if database != 0 || self.database != 0 {
+            ask(client, &["SELECT", &database.to_string()])?;
+        }
+        if database != self.database {
+            *self = Memory { database, ..Memory::default() };
+        }
+        if now.text("redis_mode") == "cluster" && now.text("role") == "slave" {
+            ask(client, &["READONLY"])?;
+        }
+        self.read_page(client)?;
+        Ok(self.estimate(keys))
+    }
+
+    fn read_page(&mut self, client: &mut Client) -> Result<(), Failure> {
+        let cursor = std::mem::take(&mut self.cursor).to_string();
+        let mut page = [Usage::default(); TYPES.len()];
+        for (name, usage) in TYPES.into_iter().zip(&mut page) {
+            if let [next, keys] = items(&ask(client, &["SCAN", &cursor, "COUNT", PAGE_KEYS, "TYPE", name])?) {
+                self.cursor = next.text().and_then(|next| next.parse().ok()).unwrap_or_default();
+                *usage = measure(client, items(keys))?;
+            }
+        }
+        self.pages.truncate(MAX_PAGES - 1);
+        self.pages.push_front(page);
+        Ok(())
+    }
+
+    fn estimate(&self, keys: f64) -> Panel {
+        let mut types = TYPES.map(|name| (name, Usage::default()));
+        let (mut seen, mut total) = (0.0, 0.0);
+        for page in &self.pages {
+            for ((_, sum), usage) in types.iter_mut().zip(page) {
+                *sum = Usage { keys: sum.keys + usage.keys, bytes: sum.bytes + usage.bytes };
+                (seen, total) = (seen + usage.keys, total + usage.bytes);
+            }
+            // Older pages have the same keys again.
+            if seen >= keys {
+                break;
+            }
+        }
+        types.sort_by(|a, b| b.1.bytes.total_cmp(&a.1.bytes));
+        let row = |(name, sum): (&str, Usage)| {
+            let cells = [name.into(), count(sum.keys * keys / seen), bytes(sum.bytes * keys / seen)];
+            Row::new(cells).with_bar(sum.bytes, total)
+        };
+        let rows = types.into_iter().filter(|(_, sum)| sum.keys > 0.0).map(row).collect();
+        Panel { note: format!("estimate from {} keys of db {}", seen.min(keys), self.database), rows }
+    }
+}
+
+fn measure(client: &mut Client, keys: &[Reply]) -> Result<Usage, Failure> {
+    let (mut measured, mut sum) = (0.0_f64, 0.0);
+    for key in keys.iter().take(MAX_MEASURED) {
+        // The key may be gone by now.
+        if let Reply::Int(size) = ask(client, &[b"MEMORY".as_slice(), b"USAGE", bulk(key)])? {
+            (measured, sum) = (measured + 1.0, sum + size as f64);
+        }
+    }
+    let keys = keys.len() as f64;
+    Ok(Usage { keys, bytes: keys * sum / measured.max(1.0) })
+}

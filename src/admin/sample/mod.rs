@@ -1,0 +1,188 @@
+//! The sampler behind the console page and `basalt top`: asks a node with ordinary commands and makes a [`Frame`].
+//!
+//! Invariants
+//! - nothing runs unless somebody calls [`Sampler::sample`], and calling it more often does not ask the node more often
+//! - the work of a sample does not grow with the number of keys; clients are listed only up to a limit
+//! - a refused command empties its panel, which then gives the reason; the other panels go on
+//! - all text from the node passes [`frame::printable`]
+
+mod clients;
+pub mod frame;
+mod hot;
+mod latency;
+mod memory;
+mod node;
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use self::frame::{Frame, Panel, Point, Row, Topic, printable};
+use self::node::Reading;
+use super::client::{Client, Info};
+use crate::resp::reply::Reply;
+
+/// Rows of a ranking.
+const MAX_ROWS: usize = 8;
+/// Samples in the charts.
+const MAX_POINTS: usize = 120;
+/// Every core takes part in a sample, so the interval is a second for each so many cores.
+const CORES_PER_SECOND: usize = 4;
+/// After a pause of so many intervals the sampler starts afresh: an average over the pause would pass for the present.
+const MAX_MISSED_SAMPLES: u32 = 15;
+/// Clients and memory are asked for in one of so many samples.
+const SLOW_TURN: u64 = 5;
+
+#[derive(Default)]
+pub struct Sampler {
+    frame: Frame,
+    taken: Option<Instant>,
+    samples: u64,
+    before: Option<Reading>,
+    latency: latency::Latency,
+    hot: hot::Hot,
+    clients: clients::Clients,
+    clients_panel: Panel,
+    memory: memory::Memory,
+    memory_panel: Panel,
+}
+
+impl Sampler {
+    /// How long to wait between two samples.
+    pub fn interval(&self) -> Duration {
+        let cores = self.before.as_ref().map_or(0, |reading| reading.cores().count());
+        Duration::from_secs(cores.div_ceil(CORES_PER_SECOND).max(1) as u64)
+    }
+
+    /// Rates need two samples. After an error the connection is unusable; the sampler can go on with a new one.
+    pub fn sample(&mut self, client: &mut Client) -> io::Result<&Frame> {
+        match self.taken.map(|taken| taken.elapsed()) {
+            Some(age) if age < self.interval() => return Ok(&self.frame),
+            Some(age) if age > self.interval() * MAX_MISSED_SAMPLES => *self = Sampler::default(),
+            Some(_) | None => {}
+        }
+        let info = ask(client, &["INFO", "server", "clients", "memory", "stats", "replication", "keyspace", "shards"]);
+        match refusal(info)? {
+            Ok(info) => self.update(client, Reading::of(&Info::of(info)?))?,
+            Err(reason) => {
+                *self = Sampler::default();
+                self.frame.facts.push(reason);
+            }
+        }
+        self.taken = Some(Instant::now());
+        Ok(&self.frame)
+    }
+
+    fn update(&mut self, client: &mut Client, now: Reading) -> io::Result<()> {
+        if self.before.as_ref().is_some_and(|before| before.text("run_id") != now.text("run_id")) {
+            *self = Sampler::default();
+        }
+        // Counted first, so that a reply that breaks the connection does not break the next sample too.
+        let turn = self.samples;
+        self.samples += 1;
+        if turn == 1 || turn.is_multiple_of(SLOW_TURN) {
+            self.clients_panel = panel(self.clients.sample(client, &now))?;
+        }
+        if turn.is_multiple_of(SLOW_TURN) {
+            self.memory_panel = panel(self.memory.sample(client, &now))?;
+        }
+        let hot = refusal(self.hot.sample(client, &now, turn))?;
+        let [keys, slots] = hot.unwrap_or_else(|reason| [Panel::saying(&reason), Panel::saying(reason)]);
+        let slow = panel(slow_commands(client, &now))?;
+        let latency = refusal(self.latency.sample(client))?;
+
+        let (frame, before) = (&mut self.frame, self.before.as_ref());
+        frame.latency_problem = latency.clone().err().unwrap_or_default();
+        let latency_us = latency.ok().flatten();
+        if let Some(operations) = now.rate(before, "total_commands_processed") {
+            frame.history.push(Point { unix_ms: (now.unix_seconds() * 1000.0) as u64, operations, latency_us });
+            frame.history.drain(..frame.history.len().saturating_sub(MAX_POINTS));
+        }
+        frame.facts = node::facts(&now);
+        frame.figures = node::figures(&now, before, latency_us);
+        frame.panels = vec![
+            (Topic::Cores, node::cores(&now, before)),
+            (Topic::Replication, node::replication(&now)),
+            (Topic::HotKeys, keys),
+            (Topic::HotSlots, slots),
+            (Topic::Memory, self.memory_panel.clone()),
+            (Topic::Clients, self.clients_panel.clone()),
+            (Topic::Slow, slow),
+        ];
+        self.before = Some(now);
+        Ok(())
+    }
+}
+
+fn slow_commands(client: &mut Client, now: &Reading) -> Result<Panel, Failure> {
+    let row = |entry: &Reply| {
+        let [_, time, took, words, ..] = items(entry) else { return None };
+        let line = items(words).iter().map(bulk).collect::<Vec<_>>().join(&b' ');
+        let ago = frame::age(now.unix_seconds() - number(time));
+        Some(Row::new([printable(line), ago, frame::microseconds(number(took))]))
+    };
+    let log = ask(client, &["SLOWLOG", "GET", &MAX_ROWS.to_string()])?;
+    let rows: Vec<Row> = items(&log).iter().filter_map(row).collect();
+    Ok(Panel { note: if rows.is_empty() { "The slow log is empty" } else { "newest first" }.into(), rows })
+}
+
+enum Failure {
+    /// An error reply, printable.
+    Refused(String),
+    Lost(io::Error),
+}
+
+fn ask<A: AsRef<[u8]>>(client: &mut Client, words: &[A]) -> Result<Reply, Failure> {
+    match client.ask(words).map_err(Failure::Lost)? {
+        Reply::Error(reason) => Err(Failure::Refused(printable(reason))),
+        reply => Ok(reply),
+    }
+}
+
+/// Separates what ends a sample from what a panel shows.
+fn refusal<T>(result: Result<T, Failure>) -> io::Result<Result<T, String>> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(Failure::Refused(reason)) => Ok(Err(reason)),
+        Err(Failure::Lost(error)) => Err(error),
+    }
+}
+
+fn panel(result: Result<Panel, Failure>) -> io::Result<Panel> {
+    Ok(refusal(result)?.unwrap_or_else(Panel::saying))
+}
+
+// A part of a reply that is missing or of another type reads as empty or zero.
+
+fn items(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(items) = reply { items } else { &[] }
+}
+
+fn bulk(reply: &Reply) -> &[u8] {
+    if let Reply::Bulk(bytes) = reply { bytes } else { &[] }
+}
+
+fn number(reply: &Reply) -> f64 {
+    if let Reply::Int(number) = reply { *number as f64 } else { 0.0 }
+}
+
+fn pairs(map: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
+    items(map).chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
+}
+
+fn entry<'a>(map: &'a Reply, name: &str) -> &'a Reply {
+    pairs(map).find(|(key, _)| key.text() == Some(name)).map_or(&Reply::Null, |(_, value)| value)
+}
+
+/// A line of `name=value` pairs, and what separates them.
+#[derive(Clone, Copy)]
+struct Fields<'a>(&'a str, char);
+
+impl<'a> Fields<'a> {
+    fn text(self, name: &str) -> &'a str {
+        self.0.split(self.1).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
+    }
+
+    fn number(self, name: &str) -> f64 {
+        self.text(name).parse().unwrap_or_default()
+    }
+}

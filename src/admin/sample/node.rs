@@ -1,0 +1,178 @@
+//! What INFO tells: the main figures, the cores and replication.
+
+use std::collections::BTreeMap;
+
+use super::frame::{Figure, Panel, Row, age, bytes, count, microseconds, percent, printable, share};
+use super::{Fields, Info};
+
+/// A core that uses more of its time is marked.
+const BUSY_SHARE: f64 = 0.9;
+/// Replicas acknowledge every second. One that has been silent for longer than this is marked.
+const SILENT_SECONDS: f64 = 3.0;
+const UNKNOWN: &str = "–";
+
+/// One reply to INFO. Missing fields read as empty or zero.
+pub struct Reading(BTreeMap<String, String>);
+
+impl Reading {
+    pub fn of(info: &Info) -> Reading {
+        Reading(info.fields().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    pub fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    pub fn number(&self, name: &str) -> f64 {
+        self.text(name).parse().unwrap_or_default()
+    }
+
+    pub fn unix_seconds(&self) -> f64 {
+        self.number("server_time_usec") / 1e6
+    }
+
+    pub(super) fn cores(&self) -> impl Iterator<Item = Fields<'_>> {
+        self.numbered("shard")
+    }
+
+    /// Cores own consecutive ranges of slots.
+    pub fn core_of(&self, slot: u16) -> String {
+        let mut end = 0.0;
+        let core = self.cores().position(|core| {
+            end += core.number("slots");
+            f64::from(slot) < end
+        });
+        shown(core, |core| core.to_string())
+    }
+
+    /// Index and number of keys.
+    pub fn databases(&self) -> impl Iterator<Item = (u32, f64)> {
+        let index = |name: &str| name.strip_prefix("db")?.parse().ok();
+        self.0.iter().filter_map(move |(name, line)| Some((index(name)?, Fields(line, ',').number("keys"))))
+    }
+
+    /// The growth of a counter in a second.
+    pub fn rate(&self, before: Option<&Reading>, name: &str) -> Option<f64> {
+        self.per_second(before?, self.number(name) - before?.number(name))
+    }
+
+    /// `None` if the counter was reset or the clock set back.
+    fn per_second(&self, before: &Reading, growth: f64) -> Option<f64> {
+        let seconds = self.unix_seconds() - before.unix_seconds();
+        (seconds > 0.0 && growth >= 0.0).then(|| growth / seconds)
+    }
+
+    fn line(&self, prefix: &str, index: usize) -> Option<Fields<'_>> {
+        self.0.get(&format!("{prefix}{index}")).map(|line| Fields(line, ','))
+    }
+
+    fn numbered(&self, prefix: &'static str) -> impl Iterator<Item = Fields<'_>> {
+        (0..).map_while(move |index| self.line(prefix, index))
+    }
+
+    fn is_replica(&self) -> bool {
+        self.text("role") == "slave"
+    }
+
+    fn role(&self) -> &str {
+        match self.text("role") {
+            "master" => "primary",
+            "slave" => "replica",
+            _ => self.text("redis_mode"),
+        }
+    }
+}
+
+pub fn shown<T>(value: Option<T>, format: impl Fn(T) -> String) -> String {
+    value.map_or(UNKNOWN.into(), format)
+}
+
+pub fn facts(now: &Reading) -> Vec<String> {
+    let facts = [
+        format!("{} on port {}", now.role(), now.text("tcp_port")),
+        format!("version {}", now.text("basalt_version")),
+        now.text("multiplexing_api").to_owned(),
+        format!("up {}", age(now.number("uptime_in_seconds"))),
+    ];
+    facts.map(printable).into()
+}
+
+pub fn figures(now: &Reading, before: Option<&Reading>, latency_us: Option<[u64; 3]>) -> Vec<Figure> {
+    let rate = |name| now.rate(before, name);
+    let latency = |rank: usize| shown(latency_us, |bounds| microseconds(bounds[rank] as f64));
+    let lookups = rate("keyspace_hits").zip(rate("keyspace_misses")).filter(|(hits, misses)| hits + misses > 0.0);
+    let limit = now.number("maxmemory");
+    let figure = |label, value, detail| Figure { label, value, detail };
+    vec![
+        figure(
+            "Operations/s",
+            shown(rate("total_commands_processed"), count),
+            format!("{}/s out", shown(rate("total_net_output_bytes"), bytes)),
+        ),
+        figure("Latency p99", latency(1), format!("median {}", latency(0))),
+        figure(
+            "Hit rate",
+            shown(lookups, |(hits, misses)| percent(share(hits, hits + misses))),
+            format!("{} misses/s", shown(rate("keyspace_misses"), count)),
+        ),
+        figure(
+            "Memory",
+            bytes(now.number("used_memory")),
+            if limit > 0.0 { format!("of {}", bytes(limit)) } else { "no limit".into() },
+        ),
+        figure(
+            "Keys",
+            count(now.databases().map(|(_, keys)| keys).sum()),
+            format!("{} evicted/s", shown(rate("evicted_keys"), count)),
+        ),
+        figure(
+            "Clients",
+            count(now.number("connected_clients")),
+            format!("{} blocked", count(now.number("blocked_clients"))),
+        ),
+    ]
+}
+
+pub fn cores(now: &Reading, before: Option<&Reading>) -> Panel {
+    let row = |(index, core): (usize, Fields<'_>)| {
+        let rate = |name| now.per_second(before?, core.number(name) - before?.line("shard", index)?.number(name));
+        let load = rate("cpu_usec").map(|used| share(used, 1e6));
+        let (clients, keys) = (count(core.number("connections")), count(core.number("keys")));
+        let cells = [index.to_string(), clients, keys, shown(rate("commands"), count), shown(load, percent)];
+        Row { bar: load.or(Some(0.0)), is_alarming: load > Some(BUSY_SHARE), ..Row::new(cells) }
+    };
+    Panel { note: "one thread each".into(), rows: now.cores().enumerate().map(row).collect() }
+}
+
+/// The node with its primary above and its replicas below. No other host is asked.
+pub fn replication(now: &Reading) -> Panel {
+    let mut rows = Vec::new();
+    let mut unapplied = String::new();
+    if now.is_replica() {
+        let is_up = now.text("master_link_status") == "up";
+        let state = match now.text("master_sync_in_progress") {
+            "1" => "syncing",
+            _ if is_up => "link up",
+            _ => "link down",
+        };
+        let heard = shown(is_up.then(|| now.number("master_last_io_seconds_ago")), age);
+        let cells = [address(now.text("master_host"), now.text("master_port")), state.into(), String::new(), heard];
+        rows.push(Row { is_alarming: !is_up, ..Row::new(cells) });
+        unapplied = shown(is_up.then(|| now.number("slave_read_repl_offset") - now.number("slave_repl_offset")), bytes);
+    }
+    let depth = rows.len();
+    rows.push(Row { depth, ..Row::new(["this node".into(), printable(now.role()), unapplied, String::new()]) });
+    rows.extend(now.numbered("slave").map(|replica| {
+        let (is_online, silent) = (replica.text("state") == "online", replica.number("lag"));
+        let behind = is_online.then(|| (now.number("master_repl_offset") - replica.number("offset")).max(0.0));
+        let state = if is_online { "online" } else { "syncing" };
+        let cells =
+            [address(replica.text("ip"), replica.text("port")), state.into(), shown(behind, bytes), age(silent)];
+        Row { depth: depth + 1, is_alarming: !is_online || silent > SILENT_SECONDS, ..Row::new(cells) }
+    }));
+    Panel { note: if rows.len() == 1 { "no replicas" } else { "as this node sees it" }.into(), rows }
+}
+
+fn address(host: &str, port: &str) -> String {
+    printable(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+}

@@ -1,0 +1,132 @@
+//! `basalt top`: the console in a terminal.
+//!
+//! The node is asked on a thread of its own, so keys and a new window size take effect also while it does not answer.
+
+mod screen;
+
+use std::io::{self, IsTerminal, Read, Write};
+use std::sync::mpsc::{self, SyncSender};
+use std::thread;
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, Command};
+
+use self::screen::{Line, Style};
+use super::client::{Client, Options};
+use super::sample::Sampler;
+use super::sample::frame::{Frame, printable};
+use crate::base::sys::{self, RawTerminal, SignalFd};
+
+/// Columns and lines where the output does not tell.
+const DEFAULT_SIZE: (usize, usize) = (120, 40);
+/// How often signals and the window size are looked at.
+const TICK: Duration = Duration::from_millis(100);
+/// The alternate screen, without cursor and line wrap; and back.
+const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
+const LEAVE: &str = "\x1b[0m\x1b[?7h\x1b[?25h\x1b[?1049l";
+/// With Ctrl-C and Ctrl-D.
+const QUIT_KEYS: &[u8] = b"qQ\x03\x04";
+
+enum Event {
+    Sampled(Frame),
+    Lost(io::Error),
+    Quit,
+}
+
+pub fn command() -> Command {
+    Command::new("top")
+        .bin_name("basalt top")
+        .about("Shows a node's cores, hot keys, clients, replication, memory and latency. The key q ends it.")
+        .arg(
+            Arg::new("once")
+                .long("once")
+                .action(ArgAction::SetTrue)
+                .help("Print one plain frame, as without a terminal"),
+        )
+}
+
+pub fn run(matches: &ArgMatches) -> io::Result<()> {
+    let options = Options::of(matches)?;
+    let is_interactive = !matches.get_flag("once") && io::stdout().is_terminal() && io::stdin().is_terminal();
+    if is_interactive { watch(options) } else { print_once(&options) }
+}
+
+/// Fails if the node refuses INFO, without which there is nothing to show.
+fn first_sample(options: &Options) -> io::Result<(Client, Sampler)> {
+    let (mut client, mut sampler) = (options.connect()?, Sampler::default());
+    let frame = sampler.sample(&mut client)?;
+    if frame.panels.is_empty() {
+        return Err(io::Error::other(frame.facts.concat()));
+    }
+    Ok((client, sampler))
+}
+
+fn print_once(options: &Options) -> io::Result<()> {
+    let (mut client, mut sampler) = first_sample(options)?;
+    thread::sleep(sampler.interval());
+    let (width, _) = sys::terminal_size().unwrap_or(DEFAULT_SIZE);
+    let frame = sampler.sample(&mut client)?;
+    let lines = screen::draw(frame, Line::default(), width, usize::MAX);
+    show(&lines.iter().map(|line| line.plain() + "\n").collect::<String>())
+}
+
+fn watch(options: Options) -> io::Result<()> {
+    let (client, sampler) = first_sample(&options)?;
+    let signals = SignalFd::new(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT])?;
+    let _terminal = RawTerminal::new()?;
+    let (samples, events) = mpsc::sync_channel(1);
+    let keys = samples.clone();
+    thread::Builder::new().spawn(move || keep_sampling(&options, client, sampler, &samples))?;
+    thread::Builder::new().spawn(move || {
+        io::stdin().lock().bytes().map_while(Result::ok).find(|key| QUIT_KEYS.contains(key));
+        keys.send(Event::Quit)
+    })?;
+    show(ENTER)?;
+    let outcome = keep_drawing(&events, &signals);
+    outcome.and(show(LEAVE))
+}
+
+fn keep_sampling(options: &Options, client: Client, mut sampler: Sampler, events: &SyncSender<Event>) {
+    let mut kept = Some(client);
+    loop {
+        let sampled = kept.take().map_or_else(|| options.connect(), Ok).and_then(|mut client| {
+            let frame = sampler.sample(&mut client)?.clone();
+            kept = Some(client);
+            Ok(frame)
+        });
+        if events.send(sampled.map_or_else(Event::Lost, Event::Sampled)).is_err() {
+            return;
+        }
+        thread::sleep(sampler.interval());
+    }
+}
+
+fn keep_drawing(events: &mpsc::Receiver<Event>, signals: &SignalFd) -> io::Result<()> {
+    let (mut frame, mut status, mut drawn_size) = (Frame::default(), Line::default(), None);
+    while signals.read().is_none() {
+        let event = events.recv_timeout(TICK).ok();
+        let size @ (width, height) = sys::terminal_size().unwrap_or(DEFAULT_SIZE);
+        match event {
+            Some(Event::Sampled(new)) => (frame, status) = (new, Line::of(Style::Faint, "live, q to quit")),
+            Some(Event::Lost(error)) => {
+                status = Line::of(Style::Alarm, format!("Node lost, reconnecting: {}", printable(error.to_string())));
+            }
+            Some(Event::Quit) => break,
+            None if drawn_size == Some(size) => continue,
+            None => {}
+        }
+        drawn_size = Some(size);
+        let mut lines: Vec<_> = screen::draw(&frame, status.clone(), width, height).iter().map(Line::styled).collect();
+        if lines.len() < height {
+            lines.push("\x1b[J".into());
+        }
+        show(&format!("\x1b[H{}", lines.join("\r\n")))?;
+    }
+    Ok(())
+}
+
+fn show(text: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes())?;
+    out.flush()
+}

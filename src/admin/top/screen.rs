@@ -1,0 +1,169 @@
+//! Lays a frame out as lines of text. Every character is one column wide.
+
+use crate::admin::sample::frame::{Figure, Frame, Panel, Row, Topic, count, microseconds, share};
+
+const GAP: usize = 3;
+/// Panels stand side by side where each gets this width.
+const MIN_PANEL_WIDTH: usize = 38;
+/// Further columns are left out before a name gets shorter than this.
+const MIN_NAME_WIDTH: usize = 18;
+const BAR_WIDTH: usize = 12;
+const CHART_LABEL_WIDTH: usize = 24;
+const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+/// The parameter of the terminal's SGR sequence.
+#[derive(Clone, Copy)]
+pub enum Style {
+    Plain = 0,
+    Bold = 1,
+    Faint = 2,
+    Alarm = 31,
+    Accent = 36,
+}
+
+#[derive(Clone, Default)]
+pub struct Line(Vec<(Style, String)>);
+
+impl Line {
+    pub fn of(style: Style, text: impl Into<String>) -> Line {
+        Line::default().and(style, text)
+    }
+
+    fn and(mut self, style: Style, text: impl Into<String>) -> Line {
+        self.0.push((style, text.into()));
+        self
+    }
+
+    /// Cut or padded to exactly this width.
+    fn fitted(mut self, mut width: usize) -> Line {
+        for (_, text) in &mut self.0 {
+            *text = cut(text, width);
+            width -= text.chars().count();
+        }
+        self.and(Style::Plain, " ".repeat(width))
+    }
+
+    pub fn plain(&self) -> String {
+        self.0.iter().map(|(_, text)| text.as_str()).collect::<String>().trim_end().to_owned()
+    }
+
+    pub fn styled(&self) -> String {
+        self.0.iter().map(|(style, text)| format!("\x1b[0;{}m{text}", *style as u8)).collect::<Vec<_>>().concat()
+    }
+}
+
+/// At most `height` lines of `width` columns. Where they do not fit, first the rankings get shorter, then the other tables.
+pub fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
+    let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.facts.join(" · ")), status];
+    lines.extend(figures(&frame.figures, width));
+    lines.extend(charts(frame, width));
+    let room = height.saturating_sub(lines.len());
+    let longest = frame.panels.iter().map(|(_, panel)| panel.rows.len()).max().unwrap_or(0).min(room);
+    let limits = (3..=longest).rev().map(|rows| (longest, rows));
+    let mut body = Vec::new();
+    for (nodes, ranks) in limits.chain((1..=longest).rev().map(|rows| (rows, rows.min(2)))) {
+        body = panels(frame, width, nodes, ranks);
+        if ranks < 3 && body.len() > room {
+            body.retain(|line| !line.0.is_empty());
+        }
+        if body.len() <= room {
+            break;
+        }
+    }
+    lines.into_iter().chain(body).take(height).map(|line| line.fitted(width)).collect()
+}
+
+fn figures(figures: &[Figure], width: usize) -> Vec<Line> {
+    let block = |figure: &Figure| {
+        let line = Line::of(Style::Plain, format!("{:13}", figure.label));
+        vec![line.and(Style::Bold, format!("{:9}", figure.value)).and(Style::Faint, &figure.detail)]
+    };
+    let across = ((width + GAP) / (MIN_PANEL_WIDTH + GAP)).clamp(1, 3);
+    figures.chunks(across).flat_map(|row| side_by_side(row, width, |figure, _| block(figure))).collect()
+}
+
+fn charts(frame: &Frame, width: usize) -> Vec<Line> {
+    let points = &frame.history[frame.history.len().saturating_sub(width.saturating_sub(CHART_LABEL_WIDTH))..];
+    let chart = |name: &str, values: Vec<Option<f64>>, format: fn(f64) -> String| {
+        let most = values.iter().flatten().copied().fold(0.0, f64::max);
+        let level = |value| LEVELS[(share(value, most) * (LEVELS.len() - 1) as f64).round() as usize];
+        let marks: String = values.iter().map(|value| value.map_or(' ', level)).collect();
+        let label = Line::of(Style::Plain, format!("{name:9}")).and(Style::Faint, format!("max {}", format(most)));
+        label.fitted(CHART_LABEL_WIDTH).and(Style::Accent, marks)
+    };
+    let mut lines = vec![chart("Ops/s", points.iter().map(|point| Some(point.operations)).collect(), count)];
+    if frame.latency_problem.is_empty() {
+        for (rank, name) in ["p50", "p99", "p99.9"].into_iter().enumerate() {
+            let values = points.iter().map(|point| Some(point.latency_us?[rank] as f64)).collect();
+            lines.push(chart(name, values, microseconds));
+        }
+    } else {
+        lines.push(Line::of(Style::Plain, "Latency  ").and(Style::Faint, &frame.latency_problem));
+    }
+    lines
+}
+
+/// Tables of cores and nodes get up to `nodes` rows, the others up to `ranks`.
+fn panels(frame: &Frame, width: usize, nodes: usize, ranks: usize) -> Vec<Line> {
+    let mut lines = Vec::new();
+    for row in frame.panels.chunks(if width >= 2 * MIN_PANEL_WIDTH + GAP { 2 } else { 1 }) {
+        lines.push(Line::default());
+        lines.extend(side_by_side(row, width, |(topic, panel), width| {
+            table(*topic, panel, width, if matches!(topic, Topic::Cores | Topic::Replication) { nodes } else { ranks })
+        }));
+    }
+    lines
+}
+
+fn side_by_side<T>(items: &[T], width: usize, draw: impl Fn(&T, usize) -> Vec<Line>) -> Vec<Line> {
+    let each = (width + GAP) / items.len() - GAP;
+    let blocks: Vec<Vec<Line>> = items.iter().map(|item| draw(item, each)).collect();
+    let line = |at: usize| {
+        let parts = blocks.iter().map(|block| block.get(at).cloned().unwrap_or_default().fitted(each).0);
+        Line(parts.collect::<Vec<_>>().join(&(Style::Plain, " ".repeat(GAP))))
+    };
+    (0..blocks.iter().map(Vec::len).max().unwrap_or(0)).map(line).collect()
+}
+
+fn table(topic: Topic, panel: &Panel, width: usize, most_rows: usize) -> Vec<Line> {
+    let title = Line::of(Style::Bold, topic.title());
+    if panel.rows.is_empty() {
+        let note: Vec<char> = panel.note.chars().collect();
+        let parts = note.chunks(width.max(1)).map(|part| Line::of(Style::Faint, String::from_iter(part)));
+        return [title].into_iter().chain(parts).collect();
+    }
+    let rows = &panel.rows[..panel.rows.len().min(most_rows)];
+    let hidden =
+        if rows.len() < panel.rows.len() { format!("{} of {}, ", rows.len(), panel.rows.len()) } else { String::new() };
+    let head = Row { cells: topic.columns().iter().map(|&name| name.into()).collect(), ..Row::default() };
+    let cell = |row: &Row, at: usize| match row.depth {
+        depth @ 1.. if at == 0 => format!("{}└ {}", "  ".repeat(depth - 1), row.cells[0]),
+        _ => row.cells[at].clone(),
+    };
+    let widest = |at| rows.iter().chain([&head]).map(|row| cell(row, at).chars().count()).max().unwrap_or(0);
+    let mut columns: Vec<(usize, usize)> = (1..head.cells.len()).map(|at| (at, widest(at) + 2)).collect();
+    let left = |columns: &[(usize, usize)]| width.saturating_sub(columns.iter().map(|column| column.1).sum());
+    let needed = widest(0).min(MIN_NAME_WIDTH);
+    while columns.len() > 1 && left(&columns) < needed {
+        columns.remove(0);
+    }
+    let room = left(&columns);
+    let bar_width =
+        if rows.iter().any(|row| row.bar.is_some()) { room.saturating_sub(needed + 1).min(BAR_WIDTH) } else { 0 };
+    let line = |row: &Row, style| {
+        let filled = (row.bar.unwrap_or(0.0) * bar_width as f64).ceil() as usize;
+        let name = Line::of(style, cell(row, 0)).fitted(room - bar_width - bar_width.min(1)).fitted(room - bar_width);
+        let start = name.and(Style::Accent, "━".repeat(filled)).fitted(room);
+        columns.iter().fold(start, |line, &(at, width)| line.and(style, format!("{:>width$}", row.cells[at])))
+    };
+    let mut lines = vec![title.and(Style::Faint, format!("  {hidden}{}", panel.note)), line(&head, Style::Faint)];
+    lines.extend(rows.iter().map(|row| line(row, if row.is_alarming { Style::Alarm } else { Style::Plain })));
+    lines
+}
+
+fn cut(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    text.chars().take(width.saturating_sub(1)).chain(['…']).take(width).collect()
+}

@@ -1,0 +1,104 @@
+//! `basalt top`, and through it the sampler that also feeds the console. tests/deploy/console.py tests the page in a browser.
+
+use std::io::{Read, Write};
+use std::os::fd::OwnedFd;
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+
+use crate::client_tools::terminal;
+use crate::common::server::basalt_binary;
+use crate::common::{Server, wait_until};
+
+fn top(server: &Server) -> Command {
+    let mut command = Command::new(basalt_binary());
+    command.args(["top", "-p", &server.port.to_string()]).env_remove("REDISCLI_AUTH");
+    command
+}
+
+fn frame(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn a_plain_frame_escapes_keys_and_keeps_the_operators_hot_keys() {
+    let server = Server::basalt(&[]);
+    let mut conn = server.conn();
+    conn.ok("CLIENT SETNAME shop");
+    conn.ok("HOTKEYS START METRICS 1 NET");
+    conn.argv(&["HSET", "\x1b[2J{a}", "field", "value"]);
+    conn.ok("HOTKEYS STOP");
+    let report = conn.cmd("HOTKEYS GET");
+    let text = frame(&mut top(&server));
+    for part in [r"\x1b[2J{a}", "15495", "100.0 %", "manual run", "\nhash ", "shop 127.0.0.1", "this node"] {
+        assert!(text.contains(part), "{part} in {text}");
+    }
+    assert!(!text.contains('\x1b'));
+    assert_eq!(conn.cmd("HOTKEYS GET"), report);
+}
+
+#[test]
+fn a_forbidden_command_costs_only_its_panel() {
+    let server = Server::basalt(&[]);
+    server.conn().ok("ACL SETUSER viewer on >secret +info");
+    let text = frame(top(&server).args(["--user", "viewer"]).env("REDISCLI_AUTH", "secret"));
+    assert_eq!(text.matches("NOPERM").count(), 5, "{text}");
+    assert!(text.contains("this node"), "{text}");
+    server.conn().ok("CONFIG SET requirepass secret");
+    let refused = top(&server).output().unwrap();
+    assert!(!refused.status.success() && refused.stderr.starts_with(b"NOAUTH"), "{refused:?}");
+}
+
+#[test]
+fn background_hot_keys_give_way() {
+    let server = Server::basalt(&[]);
+    let mut conn = server.conn();
+    let background = "HOTKEYS START METRICS 1 CPU BACKGROUND";
+    conn.ok(background);
+    conn.ok("HOTKEYS START METRICS 1 CPU");
+    assert!(conn.cmd(background).is_error());
+    conn.ok("HOTKEYS STOP");
+    assert!(conn.cmd(background).is_error());
+    conn.ok("HOTKEYS RESET");
+    conn.ok(background);
+    conn.ok("HOTKEYS RESET");
+}
+
+fn stty(terminal: &OwnedFd, args: &[&str]) -> String {
+    frame(Command::new("stty").args(args).stdin(terminal.try_clone().unwrap()))
+}
+
+#[test]
+fn a_terminal_is_followed_and_restored_and_a_lost_node_found_again() {
+    let server = Server::basalt(&[]);
+    let (mut screen, theirs) = terminal();
+    let settings = stty(&theirs, &["-g"]);
+    let end = || Stdio::from(theirs.try_clone().unwrap());
+    let mut child = top(&server).stdin(end()).stdout(end()).spawn().unwrap();
+    let mut keyboard = screen.try_clone().unwrap();
+    let (sender, chunks) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut chunk = [0; 4096];
+        while screen.read(&mut chunk).is_ok_and(|len| len > 0 && sender.send(chunk[..len].to_vec()).is_ok()) {}
+    });
+    let mut shown = Vec::new();
+    let mut expect = |text: &str| {
+        wait_until(text, || {
+            shown.extend(chunks.try_iter().flatten());
+            let at = shown.windows(text.len()).position(|window| window == text.as_bytes());
+            at.map(|at| shown.drain(..at)).is_some()
+        });
+    };
+    expect("Slow commands");
+    assert_ne!(stty(&theirs, &["-g"]), settings);
+    server.conn().ok("CLIENT KILL TYPE normal");
+    expect("Node lost");
+    expect("live");
+    stty(&theirs, &["cols", "4"]);
+    expect("Bas…");
+    keyboard.write_all(b"\x03").unwrap();
+    expect("\x1b[?1049l");
+    assert!(child.wait().unwrap().success());
+    assert_eq!(stty(&theirs, &["-g"]), settings);
+}
