@@ -158,3 +158,28 @@ fn expired_keys_are_counted() {
     assert_eq!((info.number("rdb_last_load_keys_expired"), info.number("rdb_last_load_keys_loaded")), (1, 1));
     assert!(server.conn().cmd("GET a").is_nil());
 }
+
+/// Valkey keeps its primary's snapshot as the base, and appends commands that are not the stream byte for byte.
+#[test]
+fn foreign_commands_do_not_count_as_the_stream_of_their_base() {
+    let primary = Node::start(Kind::Redis, &[]);
+    let launch = Launch::basalt().args(&["--appendonly", "yes", "--replicaof", "127.0.0.1", &primary.port.to_string()]);
+    put_file(&launch, INCREMENT, &command("INCR n"));
+    let folder = launch.dir().join("appendonlydir");
+    let manifest = "file base.rdb seq 1 type b\nfile appendonly.aof.1.incr.aof seq 1 type i\n";
+    fs::write(folder.join("appendonly.aof.manifest"), manifest).unwrap();
+    let other = Node::start(Kind::Redis, &[]);
+    other.replicate(primary.port);
+    wait_until("the snapshot is there", || other.info().link_up());
+    fs::copy(other.server().dir().join(DUMP), folder.join("base.rdb")).unwrap();
+    primary.conn().ok("INCR n");
+
+    let replica = launch.start();
+    wait_until("it follows", || {
+        let info = Info::of(replica.port).unwrap();
+        assert!(info.is_replica(), "it passes for a primary");
+        info.link_up()
+    });
+    assert_eq!(primary.info().number("sync_partial_ok"), 0);
+    assert_eq!(replica.conn().cmd("GET n").text(), "1");
+}

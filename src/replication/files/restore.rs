@@ -20,6 +20,7 @@ use tracing::{error, info, warn};
 
 use super::find::{Found, head};
 use super::{Replication, Saved, names};
+use crate::base::random::random_hex;
 use crate::observe::daemon::Supervisor;
 use crate::observe::replication::LoadingStatus;
 use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations};
@@ -177,6 +178,7 @@ impl Replication {
         }
         let placed = first_position(&file).unwrap_or_else(|error| restore.unreadable(&error));
         restore.file = Some(file);
+        let placed = placed.or_else(|| (restore.is_placed && restore.part.len > 0).then(unknown_history));
         self.read_from(io, placed);
     }
 
@@ -321,7 +323,9 @@ impl Replication {
         if restore.reloads.is_some() {
             return self.restored(io);
         }
-        if restore.read < restore.part.len || placed.is_some() {
+        if restore.read < restore.part.len {
+            self.read_from(io, placed.map(|_| unknown_history()));
+        } else if placed.is_some() {
             self.read_from(io, placed);
         } else {
             self.next_part(io);
@@ -486,6 +490,12 @@ impl Replication {
         }
         self.follow_log(io);
     }
+}
+
+/// For commands without a note of their position, behind data that have one. Another server has written them, and its files are not its replication
+/// stream byte for byte: counting them would give a wrong offset, from which a primary would repeat or skip writes.
+fn unknown_history() -> Placed {
+    Placed { id: random_hex(), offset: 0, db: 0 }
 }
 
 fn ended_with(restore: &Option<Box<Restore>>) -> bool {
