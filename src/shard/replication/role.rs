@@ -2,7 +2,7 @@
 //!
 //! The replication executor decides; all cores change at one moment (see [`barrier`](crate::shard::barrier)), so no command sees two roles.
 
-use crate::config::Config;
+use crate::config::{Config, PrimaryAddress};
 use crate::keyspace::ExpiryMode;
 use crate::observe::logging;
 use crate::runtime::slice::{self, Work};
@@ -47,6 +47,11 @@ pub enum Loading {
 impl Shard {
     pub fn role(&self) -> Role {
         self.replication.role
+    }
+
+    /// Whom the node follows, or will when its files are loaded.
+    pub fn primary(&self) -> Option<&PrimaryAddress> {
+        self.replication.primary.as_ref().or(self.config.replicaof.as_ref()).filter(|_| self.role().is_replica())
     }
 
     pub fn loading(&self) -> Loading {

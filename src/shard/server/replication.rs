@@ -9,7 +9,8 @@ use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
 use crate::commands::replication::{Answered, primary_address, replconf};
 use crate::commands::{self, Error};
-use crate::observe::replication::{Failover, LinkState, ReplicaState, Status};
+use crate::config::PrimaryAddress;
+use crate::observe::replication::{Failover, LinkState, LinkStatus, ReplicaState, Status};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::shard::control::{Control, Durability, WaitFor};
@@ -27,10 +28,20 @@ const WAITAOF_ON_REPLICA: Error = Error::text(
     "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
 );
 
-/// What the replication executor says of itself.
+/// The state of replication. A replica has no link while it loads its files or changes its primary, and must not pass for a primary then.
 pub async fn status(call: &Call) -> Result<Status, Error> {
-    let asked = ask_replication(&call.core, Control::Status);
-    asked.await.ok_or(SHUTTING_DOWN)
+    let mut status = ask_replication(&call.core, Control::Status).await.ok_or(SHUTTING_DOWN)?;
+    if status.link.is_none() {
+        let down = |PrimaryAddress { host, port }| LinkStatus {
+            host,
+            port,
+            last_io_s: -1,
+            down_since_s: -1,
+            ..LinkStatus::default()
+        };
+        status.link = call.here(|shard, _| shard.primary().cloned()).map(down);
+    }
+    Ok(status)
 }
 
 // REPLICAOF
