@@ -76,12 +76,18 @@ impl Cluster {
             Some(Election::Asking(attempt)) if self.handover.is_ready() || node.has_failed() => {
                 self.count_votes(attempt)
             }
-            _ if self.handover.is_ready() => Some(self.ask_for_votes(0)),
+            _ if self.handover.is_ready() => self.can_get_votes().then(|| self.ask_for_votes(0)),
             _ if node.is_healthy() || (!node.is_voter() && self.open_slots.is_empty()) => None,
             Some(Election::Polling { next_ms }) if !node.has_failed() && !self.clock.is_due(next_ms) => election,
             _ if !node.has_failed() => Some(self.poll_voters(primary)),
             _ => Some(self.prepare(primary, election)),
         };
+    }
+
+    /// Redis sends a vote on the link that it has made, and drops it if it has none yet, as just after this node's start.
+    fn can_get_votes(&self) -> bool {
+        let can_answer = |key: &Key| self.table[*key].dialect == Dialect::Basalt || self.table[*key].incoming.is_some();
+        self.table.voters().filter(can_answer).count() >= self.table.quorum()
     }
 
     fn poll_voters(&mut self, primary: Key) -> Election {

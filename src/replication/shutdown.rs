@@ -216,6 +216,8 @@ impl Replication {
     /// Ends it without any more waiting.
     pub(super) fn end_process(&mut self, io: &mut ShardIo) {
         self.remove_unfinished(io);
+        // Before clients see the end: a successor may want the port of the cluster bus at once.
+        io.keep_listeners(|_, _| false);
         io.post(0, Message::Order(Order::ShutDown));
     }
 

@@ -12,7 +12,6 @@ use crate::commands::Error;
 use crate::resp::Out;
 use crate::shard::control::{Control, Shutdown};
 use crate::shard::fanout::{Call, ask_replication};
-use crate::shard::listeners::{LISTENER_CORE, LISTENER_TCP, LISTENER_UNIX};
 use crate::shard::{Message, Shard, ShardIo};
 
 pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
@@ -55,9 +54,7 @@ impl Shard {
 
     /// Accepts nothing more and ends after this tick.
     pub fn stop_serving(&mut self, io: &mut ShardIo) {
-        for token in [LISTENER_TCP, LISTENER_UNIX, LISTENER_CORE] {
-            io.stop_listening(token);
-        }
+        io.keep_listeners(|_, _| false);
         self.stop();
         io.tick_again();
     }
