@@ -200,7 +200,7 @@ impl Cores {
 #[test]
 fn commands_touch_the_keys_they_claim() {
     // The payload of RESTORE is not made up, and these need keys of special contents.
-    const NEVER_SUCCEED: &[&str] = &["restore", "pfdebug"];
+    const NEVER_SUCCEED: &[&str] = &["restore", "restore-asking", "pfdebug"];
     let mut cores = Cores::new();
     let dice = &mut Dice::new(1);
     for id in (0..cores.commands.count()).map(|id| CommandId(id as u16)) {
