@@ -73,6 +73,20 @@ impl Client {
     }
 }
 
+/// Empty for anything but an array.
+pub fn items(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(items) = reply { items } else { &[] }
+}
+
+pub fn pairs(map: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
+    items(map).chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
+}
+
+/// Null if it is missing.
+pub fn entry<'a>(map: &'a Reply, name: &str) -> &'a Reply {
+    pairs(map).find(|(key, _)| key.text() == Some(name)).map_or(&Reply::Null, |(_, value)| value)
+}
+
 /// The `name:value` lines of INFO or CLUSTER INFO.
 #[derive(Default)]
 pub struct Info(String);

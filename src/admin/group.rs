@@ -12,7 +12,7 @@ use std::{env, process, thread};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::client::{Client, Options};
+use super::client::{Client, Options, entry, items};
 use crate::resp::reply::Reply;
 
 const NODE_PORT: u16 = 6379;
@@ -205,12 +205,8 @@ impl Group {
     }
 }
 
-fn items(reply: &Reply) -> &[Reply] {
-    if let Reply::Array(items) = reply { items } else { &[] }
-}
-
 fn field<'a>(instance: &'a Reply, name: &str) -> Option<&'a str> {
-    items(instance).chunks_exact(2).find(|pair| pair[0].text() == Some(name))?[1].text()
+    entry(instance, name).text()
 }
 
 fn has_flag(instance: &Reply, flag: &str) -> bool {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::time::Instant;
 
-use super::client::{Client, Info};
+use super::client::{Client, Info, items, pairs};
 use crate::observe::histogram;
 use crate::resp::reply::Reply;
 use table::{Key, LabelFields, Metric};
@@ -131,9 +131,9 @@ impl Scrape<'_> {
         let Some(reply) = self.ask("latency|histogram", &[])? else { return Ok(()) };
         let edges = histogram::step_edges_nanos().take(DURATION_BUCKETS);
         let edges: Vec<_> = edges.map(|nanos| ((nanos / 1000) as f64, (nanos as f64 / 1e9).to_string())).collect();
-        for [command, details] in pairs(&reply) {
+        for (command, details) in pairs(&reply) {
             let (Some(command), [_, _, _, steps]) = (command.text(), items(details)) else { continue };
-            let steps: Vec<_> = pairs(steps).iter().filter_map(|[us, calls]| integer(us).zip(integer(calls))).collect();
+            let steps: Vec<_> = pairs(steps).filter_map(|(us, calls)| integer(us).zip(integer(calls))).collect();
             let up_to = |edge_us: f64| steps.iter().rfind(|(us, _)| *us <= edge_us).map_or(0.0, |(_, calls)| *calls);
             let (calls, micros) = (up_to(f64::INFINITY), command_stat(info, command, "usec"));
             let bucket = |family: &mut Family, edge: &str, calls| {
@@ -258,18 +258,10 @@ fn assignments(line: &str) -> impl Iterator<Item = (&str, &str)> {
     line.split(',').filter_map(|part| part.split_once('='))
 }
 
-fn items(reply: &Reply) -> &[Reply] {
-    if let Reply::Array(items) = reply { items } else { &[] }
-}
-
 fn integer(reply: &Reply) -> Option<f64> {
     if let Reply::Int(number) = reply { Some(*number as f64) } else { None }
 }
 
-fn pairs(reply: &Reply) -> &[[Reply; 2]] {
-    items(reply).as_chunks().0
-}
-
 fn map(reply: &Reply) -> Fields<'_> {
-    pairs(reply).iter().filter_map(|[name, value]| name.text().zip(value.text())).collect()
+    pairs(reply).filter_map(|(name, value)| name.text().zip(value.text())).collect()
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use self::frame::{Frame, Panel, Point, Row, Topic, printable};
 use self::node::Reading;
-use super::client::{Client, Info};
+use super::client::{Client, Info, entry, items, pairs};
 use crate::resp::reply::Reply;
 
 /// Rows of a ranking.
@@ -153,24 +153,12 @@ fn panel(result: Result<Panel, Failure>) -> io::Result<Panel> {
 
 // A part of a reply that is missing or of another type reads as empty or zero.
 
-fn items(reply: &Reply) -> &[Reply] {
-    if let Reply::Array(items) = reply { items } else { &[] }
-}
-
 fn bulk(reply: &Reply) -> &[u8] {
     if let Reply::Bulk(bytes) = reply { bytes } else { &[] }
 }
 
 fn number(reply: &Reply) -> f64 {
     if let Reply::Int(number) = reply { *number as f64 } else { 0.0 }
-}
-
-fn pairs(map: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
-    items(map).chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
-}
-
-fn entry<'a>(map: &'a Reply, name: &str) -> &'a Reply {
-    pairs(map).find(|(key, _)| key.text() == Some(name)).map_or(&Reply::Null, |(_, value)| value)
 }
 
 /// A line of `name=value` pairs, and what separates them.
