@@ -1,6 +1,6 @@
 //! Prometheus's text format, version 0.0.4. Samples are added in any order, and written by family.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +19,7 @@ pub struct Exposition(BTreeMap<String, Family>);
 pub struct Family {
     name: String,
     text: String,
+    series: HashSet<String>,
 }
 
 impl Exposition {
@@ -30,7 +31,11 @@ impl Exposition {
             Kind::Histogram => "histogram",
             Kind::Summary => "summary",
         };
-        let new = || Family { name: name.to_owned(), text: format!("# HELP {name} {help}\n# TYPE {name} {kind}\n") };
+        let new = || Family {
+            name: name.to_owned(),
+            text: format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"),
+            series: HashSet::new(),
+        };
         self.0.entry(name.to_owned()).or_insert_with(new)
     }
 
@@ -45,9 +50,10 @@ impl Exposition {
 
 impl Family {
     /// `suffix` is for the parts of a histogram or summary.
+    ///
+    /// The format forbids a series to repeat, so its first sample stands. Replicas can announce one address, and error names can read the same in INFO.
     pub fn sample(&mut self, suffix: &str, labels: &Labels<'_>, value: f64) {
-        let text = &mut self.text;
-        text.extend([&self.name, suffix]);
+        let mut text = [&self.name, suffix].concat();
         for (index, (label, content)) in labels.iter().enumerate() {
             text.extend([if index == 0 { "{" } else { "," }, label, "=\""]);
             for character in content.chars() {
@@ -59,6 +65,9 @@ impl Family {
             }
             text.push('"');
         }
-        let _ = writeln!(text, "{} {value}", if labels.is_empty() { "" } else { "}" });
+        if !self.series.contains(&text) {
+            let _ = writeln!(self.text, "{text}{} {value}", if labels.is_empty() { "" } else { "}" });
+            self.series.insert(text);
+        }
     }
 }
