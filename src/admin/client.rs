@@ -1,6 +1,6 @@
 //! A blocking client of a node, and the command line options that say where the node is.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -15,11 +15,13 @@ use crate::resp::reply::{self, Reply};
 use crate::resp::write_command;
 
 const READ_BYTES: usize = 64 << 10;
+/// A longer reply is an I/O error.
+const MAX_SKIPPED_BYTES: u64 = 64 << 20;
 
 trait Stream: Read + Write + Send {}
 impl<S: Read + Write + Send> Stream for S {}
 
-/// After an I/O error it is of no further use. Replies are bounded as [`reply`] says.
+/// After an I/O error it is of no further use. A reply beyond the bounds of [`reply`] reads as an error reply.
 pub struct Client {
     stream: Box<dyn Stream>,
     input: Vec<u8>,
@@ -49,8 +51,10 @@ impl Client {
     fn read(&mut self) -> io::Result<Reply> {
         let mut buffer = [0; READ_BYTES];
         loop {
-            let parsed =
-                reply::parse(&self.input).map_err(|_| io::Error::other("the reply is malformed or too long"))?;
+            let Ok(parsed) = reply::parse(&self.input) else {
+                self.skip()?;
+                return Ok(Reply::Error("The reply is too long".into()));
+            };
             if let Some((reply, len)) = parsed {
                 self.input.drain(..len);
                 return Ok(reply);
@@ -65,6 +69,29 @@ impl Client {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Discards the reply that has begun, which is the only one under way. Any client of the node can make one long, with its name or a key.
+    fn skip(&mut self) -> io::Result<()> {
+        let malformed = || io::Error::other("the reply is malformed or too long");
+        let begun = std::mem::take(&mut self.input);
+        let mut rest = BufReader::new(begun.as_slice().chain(&mut self.stream).take(MAX_SKIPPED_BYTES));
+        let mut parts = 1_u64;
+        while parts > 0 {
+            parts -= 1;
+            let mut line = String::new();
+            rest.by_ref().take(READ_BYTES as u64).read_line(&mut line)?;
+            let (kind, value) =
+                line.strip_suffix("\r\n").and_then(|line| line.split_at_checked(1)).ok_or_else(malformed)?;
+            match (kind, value.parse::<u32>().map(u64::from)) {
+                ("*", Ok(len)) => parts += len,
+                ("$", Ok(len)) if io::copy(&mut rest.by_ref().take(len + 2), &mut io::sink())? == len + 2 => {}
+                ("*" | "$", _) if value == "-1" => {}
+                ("+" | "-" | ":", _) => {}
+                _ => return Err(malformed()),
+            }
+        }
+        Ok(())
     }
 
     /// An error reply is an error.
