@@ -57,7 +57,11 @@ impl Client {
             };
             if let Some((reply, len)) = parsed {
                 self.input.drain(..len);
-                return Ok(reply);
+                return Ok(match reply {
+                    // The tools print these to a terminal.
+                    Reply::Error(text) => Reply::Error(text.replace(char::is_control, "?")),
+                    reply => reply,
+                });
             }
             match self.stream.read(&mut buffer) {
                 Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the node has closed the connection")),
@@ -204,7 +208,7 @@ impl Options {
         self.socket.clone().unwrap_or_else(|| format!("{}:{}", self.host, self.port))
     }
 
-    /// Connects and logs in.
+    /// Connects and logs in. `PermissionDenied` is always the node's answer, never the system's.
     pub fn connect(&self) -> io::Result<Client> {
         let mut client = self.open().map_err(|error| about(&self.address(), error))?;
         if self.password.is_some() || self.user != "default" {
@@ -237,5 +241,5 @@ pub fn with_timeout<S: AsFd>(stream: S, timeout: Duration) -> io::Result<S> {
 }
 
 fn about(what: &str, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{what}: {error}"))
+    io::Error::other(format!("{what}: {error}"))
 }
