@@ -127,7 +127,10 @@ impl Exchange {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         // Against DNS rebinding. Scrapers do use names, so a node that was opened on purpose serves them its metrics, which contain no data.
         let is_public = !self.config.protected_mode && request.path == METRICS_PATH;
-        let open_node = if request.by_dns_name && !is_public { OpenNode::Refused } else { OpenNode::Allowed };
+        // Without a plain port, certificates or a socket's permissions may be all that guards the data.
+        let is_bypass = self.config.port == 0 && !self.config.metrics_tls && request.path != METRICS_PATH;
+        let open_node =
+            if is_bypass || (request.by_dns_name && !is_public) { OpenNode::Refused } else { OpenNode::Allowed };
         let stream = self.node.connect(self.ends.clone(), open_node)?;
         let mut client = Client::over(Timed::new(Arc::new(stream.into()), NODE_TIMEOUT));
         // Both need no permission, and are answered while the node loads or a script is busy.
@@ -142,7 +145,7 @@ impl Exchange {
             Ok(Reply::Error(_)) => Ok(None),
             Ok(_) => Ok(Some(client)),
             Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {
-                debug!("HTTP request refused: without a password, protected mode and the check of 'Host' apply");
+                debug!("HTTP request refused: without a password, protected mode, 'Host' and 'port 0' restrict access");
                 Ok(None)
             }
             Err(error) => Err(error),
