@@ -121,6 +121,31 @@ fn a_node_without_password_resists_dns_rebinding() {
 }
 
 #[test]
+fn the_console_is_no_way_around_a_closed_port() {
+    let server = start(Launch::basalt().with_unix_socket(), "metrics-console yes");
+    let mut conn = server.conn();
+    conn.ok("CONFIG SET port 0");
+    assert_eq!(status(&get(&server, "/console.json", &basic(":secret"))), "401");
+    conn.ok("CONFIG SET requirepass secret");
+    assert_eq!(status(&get(&server, "/console.json", &basic(":secret"))), "200");
+}
+
+#[test]
+fn a_client_cannot_spoil_metrics_or_console() {
+    let server = start(Launch::basalt(), "metrics-console yes");
+    let mut conn = server.conn();
+    for error in ["A:B text", "A_B text"] {
+        conn.argv(&["EVAL", "return redis.error_reply(ARGV[1])", "0", error]);
+    }
+    assert_eq!(values(&get(&server, "/metrics", ""), r#"redis_errors_total{err="A_B"}"#).len(), 1);
+    let long = "x".repeat(2 << 20);
+    conn.argv(&["SET", &long, "1"]);
+    conn.argv(&["CLIENT", "SETNAME", &long]);
+    let response = get(&server, "/console.json", "");
+    assert_eq!(response.matches("The reply is too long").count(), 2, "{response}");
+}
+
+#[test]
 fn malformed_requests_are_refused() {
     let mut server = start(Launch::basalt(), "io-driver epoll");
     for (request, expected) in [
