@@ -6,7 +6,7 @@
 //! - WAIT is in `@blocking`
 //! - entries of the log have ids and timestamps
 //!
-//! DEBUG is enabled on redis-server, which would otherwise say that it is disabled where Basalt says NOPERM.
+//! DEBUG and MODULE are enabled on redis-server, which would otherwise say that they are disabled where Basalt says NOPERM.
 //! PFMERGE always gets a source: without one, Redis 7.0 does not check the destination.
 
 use crate::common::{Conn, Reply, Rng, Server, seed};
@@ -134,7 +134,10 @@ fn next_user(admins: &mut [Conn; 2], vocabulary: &Vocabulary, rng: &mut Rng) -> 
 #[test]
 fn random_users_and_commands() {
     let cases: usize = std::env::var("BASALT_ACL_CASES").map_or(4000, |cases| cases.parse().expect("a number"));
-    let servers = [Server::basalt(&["--shards", "2"]), Server::redis(&["--enable-debug-command", "yes"])];
+    let servers = [
+        Server::basalt(&["--shards", "2"]),
+        Server::redis(&["--enable-debug-command", "yes", "--enable-module-command", "yes"]),
+    ];
     let (mut admins, mut clients) = (servers.each_ref().map(Server::conn), servers.each_ref().map(Server::conn));
     let (vocabulary, mut rng, mut denied) = (Vocabulary::of(&mut admins), Rng::new(seed()), 0);
     for _ in 0..cases / CASES_A_USER {
