@@ -174,3 +174,26 @@ fn a_read_waits_for_the_writes_that_came_before_it() {
         assert!(late < TRIES / 20, "{late} of {TRIES} reads did not see what had come before them");
     });
 }
+
+/// Load balancers and Sentinels act on a single answer.
+#[test]
+fn a_replica_that_changes_its_primary_never_reports_itself_as_one() {
+    let replica = Node::start(Kind::Basalt(2), &[]);
+    let ports = [crate::common::free_port(), crate::common::free_port()];
+    replica.replicate(ports[1]);
+    let (mut changer, mut watcher) = (replica.conn(), replica.conn());
+    let mut role = || watcher.argv(&["ROLE"]).items()[0].text();
+    wait_until("it is a replica", || role() == "slave");
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            for port in ports.iter().cycle().take(100) {
+                assert!(!changer.argv(&["REPLICAOF", "127.0.0.1", &port.to_string()]).is_error());
+            }
+        });
+        while !changes.is_finished() {
+            assert_eq!(role(), "slave");
+        }
+    });
+    changer.argv(&["REPLICAOF", "NO", "ONE"]);
+    assert_eq!(role(), "master");
+}
