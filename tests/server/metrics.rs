@@ -194,3 +194,22 @@ fn a_sentinel_reports_its_groups() {
     assert_eq!(values(&response, "redis_sentinel_master_ckquorum_status"), [0.0]);
     assert_eq!(values(&response, "basalt_scrape_command_success"), [1.0; 5]);
 }
+
+#[test]
+fn the_console_is_off_by_default_and_keeps_users_apart() {
+    let off = start(Launch::basalt(), "");
+    let server = start(Launch::basalt(), "metrics-console yes\nuser viewer on >word +info");
+    let mut conn = server.conn();
+    conn.ok("CLIENT SETNAME confidential");
+    conn.ok("CONFIG SET requirepass secret");
+    let login = basic("default:secret");
+    for path in ["/", "/console.css", "/console.js", "/console.json"] {
+        assert_eq!(status(&get(&off, path, "")), "404");
+        assert_eq!(status(&get(&server, path, "")), "401");
+        assert_eq!(status(&get(&server, path, &login)), "200");
+    }
+    assert!(get(&server, "/", &login).contains("Content-Security-Policy: default-src 'none'"));
+    assert!(get(&server, "/console.json", &login).contains("confidential"));
+    let limited = get(&server, "/console.json", &basic("viewer:word"));
+    assert!(limited.contains("NOPERM") && !limited.contains("confidential"), "{limited}");
+}

@@ -43,7 +43,7 @@ fn a_forbidden_command_costs_only_its_panel() {
     let server = Server::basalt(&[]);
     server.conn().ok("ACL SETUSER viewer on >secret +info");
     let text = frame(top(&server).args(["--user", "viewer"]).env("REDISCLI_AUTH", "secret"));
-    assert_eq!(text.matches("NOPERM").count(), 5, "{text}");
+    assert_eq!(text.matches("NOPERM").count(), 7, "four tables and three charts in {text}");
     assert!(text.contains("this node"), "{text}");
     server.conn().ok("CONFIG SET requirepass secret");
     let refused = top(&server).output().unwrap();

@@ -64,7 +64,7 @@ impl Topic {
             Topic::Replication => &["Node", "State", "Behind", "Heard"],
             Topic::HotKeys => &["Key", "Core", "Share"],
             Topic::HotSlots => &["Slot", "Core", "Share"],
-            Topic::Memory => &["Type", "Keys", "Size"],
+            Topic::Memory => &["Type", "Keys", "Est. size"],
             Topic::Clients => &["Client", "Last", "Memory", "Ops/s"],
             Topic::Slow => &["Command", "Ago", "Took"],
         }

@@ -40,7 +40,7 @@ impl Hot {
         let figure = |name| number(entry(report, name));
         let seconds = now.unix_seconds() - figure("collection-start-time-unix-ms") / 1000.0;
         let origin = if figure("background") == 0.0 {
-            format!("manual run of {} ago, until HOTKEYS RESET", age(seconds))
+            format!("manual run {} ago (until HOTKEYS RESET)", age(seconds))
         } else if figure("tracking-active") != 0.0 {
             return Ok(());
         } else if seconds >= FRESH_SECONDS && !self.has_started {
@@ -53,9 +53,10 @@ impl Hot {
         Ok(())
     }
 
+    /// By traffic: in a short run by time, one preempted command makes a cold key the hottest.
     fn start(&mut self, client: &mut Client, now: &Reading) -> Result<(), Failure> {
         let ratio = (now.number("instantaneous_ops_per_sec") / SAMPLED_COMMANDS).max(1.0) as u32;
-        let command = format!("HOTKEYS START METRICS 1 CPU COUNT 64 DURATION 1 SAMPLE {ratio} BACKGROUND");
+        let command = format!("HOTKEYS START METRICS 1 NET COUNT 64 DURATION 1 SAMPLE {ratio} BACKGROUND");
         ask(client, &command.split(' ').collect::<Vec<_>>())?;
         self.has_started = true;
         Ok(())
@@ -87,5 +88,5 @@ fn panels(report: &Reply, now: &Reading, origin: &str) -> [Panel; 2] {
     };
     let by_key = keys.iter().map(|&(key, weight)| (printable(key), slot_of(key), weight)).collect();
     let by_slot = slots.into_iter().map(|(slot, weight)| (slot.to_string(), slot, weight)).collect();
-    [ranked(format!("by {metric}, {origin}"), by_key), ranked("sums of the hottest keys".into(), by_slot)]
+    [ranked(format!("{origin}, by {metric}"), by_key), ranked("sums of the hottest keys".into(), by_slot)]
 }

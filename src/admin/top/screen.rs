@@ -7,9 +7,12 @@ const GAP: usize = 3;
 const MIN_PANEL_WIDTH: usize = 38;
 /// Further columns are left out before a name gets shorter than this.
 const MIN_NAME_WIDTH: usize = 18;
-const BAR_WIDTH: usize = 12;
-const CHART_LABEL_WIDTH: usize = 24;
-const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+const BAR_WIDTH: usize = 16;
+const CHART_LABEL_WIDTH: usize = 18;
+/// Names, and the index of a latency percentile.
+const CHARTS: [(&str, Option<usize>); 4] = [("Ops/s", None), ("p99", Some(1)), ("p50", Some(0)), ("p99.9", Some(2))];
+const COMPACT_BELOW_LINES: usize = 36;
+const LEVELS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
 
 /// The parameter of the terminal's SGR sequence.
 #[derive(Clone, Copy)]
@@ -52,25 +55,41 @@ impl Line {
     }
 }
 
+/// How much room the tables get.
+#[derive(Clone, Copy)]
+struct Layout {
+    /// Rows of cores and of nodes.
+    nodes: usize,
+    /// Rows of the other tables.
+    ranks: usize,
+    /// No blank lines, and titles in the line of the column heads.
+    is_compact: bool,
+}
+
 /// At most `height` lines of `width` columns. Where they do not fit, first the rankings get shorter, then the other tables.
 pub fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
+    let is_compact = height < COMPACT_BELOW_LINES;
     let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.facts.join(" · ")), status];
     lines.extend(figures(&frame.figures, width));
-    lines.extend(charts(frame, width));
+    lines.extend((!is_compact).then(Line::default));
+    for row in CHARTS.chunks(panels_across(width)) {
+        lines.extend(side_by_side(row, width, |&(name, rank), width| vec![chart(frame, name, rank, width)]));
+    }
     let room = height.saturating_sub(lines.len());
     let longest = frame.panels.iter().map(|(_, panel)| panel.rows.len()).max().unwrap_or(0).min(room);
     let limits = (3..=longest).rev().map(|rows| (longest, rows));
     let mut body = Vec::new();
     for (nodes, ranks) in limits.chain((1..=longest).rev().map(|rows| (rows, rows.min(2)))) {
-        body = panels(frame, width, nodes, ranks);
-        if ranks < 3 && body.len() > room {
-            body.retain(|line| !line.0.is_empty());
-        }
+        body = panels(frame, width, Layout { nodes, ranks, is_compact });
         if body.len() <= room {
             break;
         }
     }
     lines.into_iter().chain(body).take(height).map(|line| line.fitted(width)).collect()
+}
+
+fn panels_across(width: usize) -> usize {
+    if width >= 2 * MIN_PANEL_WIDTH + GAP { 2 } else { 1 }
 }
 
 fn figures(figures: &[Figure], width: usize) -> Vec<Line> {
@@ -82,35 +101,28 @@ fn figures(figures: &[Figure], width: usize) -> Vec<Line> {
     figures.chunks(across).flat_map(|row| side_by_side(row, width, |figure, _| block(figure))).collect()
 }
 
-fn charts(frame: &Frame, width: usize) -> Vec<Line> {
-    let points = &frame.history[frame.history.len().saturating_sub(width.saturating_sub(CHART_LABEL_WIDTH))..];
-    let chart = |name: &str, values: Vec<Option<f64>>, format: fn(f64) -> String| {
-        let most = values.iter().flatten().copied().fold(0.0, f64::max);
-        let level = |value| LEVELS[(share(value, most) * (LEVELS.len() - 1) as f64).round() as usize];
-        let marks: String = values.iter().map(|value| value.map_or(' ', level)).collect();
-        let label = Line::of(Style::Plain, format!("{name:9}")).and(Style::Faint, format!("max {}", format(most)));
-        label.fitted(CHART_LABEL_WIDTH).and(Style::Accent, marks)
-    };
-    let mut lines = vec![chart("Ops/s", points.iter().map(|point| Some(point.operations)).collect(), count)];
-    if frame.latency_problem.is_empty() {
-        for (rank, name) in ["p50", "p99", "p99.9"].into_iter().enumerate() {
-            let values = points.iter().map(|point| Some(point.latency_us?[rank] as f64)).collect();
-            lines.push(chart(name, values, microseconds));
-        }
-    } else {
-        lines.push(Line::of(Style::Plain, "Latency  ").and(Style::Faint, &frame.latency_problem));
+fn chart(frame: &Frame, name: &str, rank: Option<usize>, width: usize) -> Line {
+    let label = Line::of(Style::Plain, format!("{name:6}"));
+    if rank.is_some() && !frame.latency_problem.is_empty() {
+        return label.and(Style::Faint, &frame.latency_problem);
     }
-    lines
+    let points = &frame.history[frame.history.len().saturating_sub(width.saturating_sub(CHART_LABEL_WIDTH))..];
+    let values = points.iter().map(|point| match rank {
+        Some(rank) => point.latency_us.map(|bounds| bounds[rank] as f64),
+        None => Some(point.operations),
+    });
+    let most = values.clone().flatten().fold(0.0, f64::max);
+    let level = |value| LEVELS[(share(value, most) * (LEVELS.len() - 1) as f64).round() as usize];
+    let marks: String = values.map(|value| value.map_or(' ', level)).collect();
+    let most = if rank.is_some() { microseconds(most) } else { count(most) };
+    label.and(Style::Faint, format!("max {most}")).fitted(CHART_LABEL_WIDTH).and(Style::Accent, marks)
 }
 
-/// Tables of cores and nodes get up to `nodes` rows, the others up to `ranks`.
-fn panels(frame: &Frame, width: usize, nodes: usize, ranks: usize) -> Vec<Line> {
+fn panels(frame: &Frame, width: usize, layout: Layout) -> Vec<Line> {
     let mut lines = Vec::new();
-    for row in frame.panels.chunks(if width >= 2 * MIN_PANEL_WIDTH + GAP { 2 } else { 1 }) {
-        lines.push(Line::default());
-        lines.extend(side_by_side(row, width, |(topic, panel), width| {
-            table(*topic, panel, width, if matches!(topic, Topic::Cores | Topic::Replication) { nodes } else { ranks })
-        }));
+    for row in frame.panels.chunks(panels_across(width)) {
+        lines.extend((!layout.is_compact).then(Line::default));
+        lines.extend(side_by_side(row, width, |(topic, panel), width| table(*topic, panel, width, layout)));
     }
     lines
 }
@@ -125,16 +137,17 @@ fn side_by_side<T>(items: &[T], width: usize, draw: impl Fn(&T, usize) -> Vec<Li
     (0..blocks.iter().map(Vec::len).max().unwrap_or(0)).map(line).collect()
 }
 
-fn table(topic: Topic, panel: &Panel, width: usize, most_rows: usize) -> Vec<Line> {
+fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line> {
     let title = Line::of(Style::Bold, topic.title());
     if panel.rows.is_empty() {
         let note: Vec<char> = panel.note.chars().collect();
         let parts = note.chunks(width.max(1)).map(|part| Line::of(Style::Faint, String::from_iter(part)));
         return [title].into_iter().chain(parts).collect();
     }
+    let most_rows = if matches!(topic, Topic::Cores | Topic::Replication) { layout.nodes } else { layout.ranks };
     let rows = &panel.rows[..panel.rows.len().min(most_rows)];
     let hidden =
-        if rows.len() < panel.rows.len() { format!("{} of {}, ", rows.len(), panel.rows.len()) } else { String::new() };
+        if rows.len() < panel.rows.len() { format!("{}/{} ", rows.len(), panel.rows.len()) } else { String::new() };
     let head = Row { cells: topic.columns().iter().map(|&name| name.into()).collect(), ..Row::default() };
     let cell = |row: &Row, at: usize| match row.depth {
         depth @ 1.. if at == 0 => format!("{}└ {}", "  ".repeat(depth - 1), row.cells[0]),
@@ -144,20 +157,33 @@ fn table(topic: Topic, panel: &Panel, width: usize, most_rows: usize) -> Vec<Lin
     let mut columns: Vec<(usize, usize)> = (1..head.cells.len()).map(|at| (at, widest(at) + 2)).collect();
     let left = |columns: &[(usize, usize)]| width.saturating_sub(columns.iter().map(|column| column.1).sum());
     let needed = widest(0).min(MIN_NAME_WIDTH);
-    while columns.len() > 1 && left(&columns) < needed {
+    while columns.len() > 1 && left(&columns) < needed.max(topic.title().len() + hidden.len() + 2) {
         columns.remove(0);
     }
     let room = left(&columns);
     let bar_width =
         if rows.iter().any(|row| row.bar.is_some()) { room.saturating_sub(needed + 1).min(BAR_WIDTH) } else { 0 };
-    let line = |row: &Row, style| {
-        let filled = (row.bar.unwrap_or(0.0) * bar_width as f64).ceil() as usize;
-        let name = Line::of(style, cell(row, 0)).fitted(room - bar_width - bar_width.min(1)).fitted(room - bar_width);
-        let start = name.and(Style::Accent, "━".repeat(filled)).fitted(room);
-        columns.iter().fold(start, |line, &(at, width)| line.and(style, format!("{:>width$}", row.cells[at])))
+    let finish = |start: Line, row: &Row, style| {
+        columns
+            .iter()
+            .fold(start.fitted(room), |line, &(at, width)| line.and(style, format!("{:>width$}", row.cells[at])))
     };
-    let mut lines = vec![title.and(Style::Faint, format!("  {hidden}{}", panel.note)), line(&head, Style::Faint)];
-    lines.extend(rows.iter().map(|row| line(row, if row.is_alarming { Style::Alarm } else { Style::Plain })));
+    let title = title.and(Style::Faint, format!("  {hidden}{}", panel.note));
+    let mut lines = if layout.is_compact {
+        vec![finish(title, &head, Style::Faint)]
+    } else {
+        vec![title, finish(Line::of(Style::Faint, cell(&head, 0)), &head, Style::Faint)]
+    };
+    lines.extend(rows.iter().map(|row| {
+        let style = if row.is_alarming { Style::Alarm } else { Style::Plain };
+        let filled = (row.bar.unwrap_or(0.0) * bar_width as f64).round() as usize;
+        let name = Line::of(style, cell(row, 0)).fitted(room - bar_width - bar_width.min(1)).fitted(room - bar_width);
+        finish(
+            name.and(Style::Accent, "━".repeat(filled)).and(Style::Faint, "·".repeat(bar_width.saturating_sub(filled))),
+            row,
+            style,
+        )
+    }));
     lines
 }
 
