@@ -120,6 +120,16 @@ class Topology:
         self.verify(f"{old.name} killed, restarted at once with an empty volume")
         assert old not in self.primaries()
 
+    def reuse_address(self):
+        [old] = self.primaries()
+        replica = next(node for node in self.nodes if node is not old)
+        replica.kill()
+        old.kill()
+        replica.start(old.address)
+        wait("a replica has taken over", self.primaries)
+        old.start()
+        self.verify(f"{old.name} killed, {replica.name} restarted at its address")
+
     def hand_over(self):
         old = next(node for node in self.primaries() if ask(node, "keys counter"))
         words = ["redis-cli", "-h", old.address, "-e", "-r", "-1", "-i", "0.001", "incr", "counter"]
@@ -160,7 +170,7 @@ STEPS = {
     "compose/single": [Topology.restart_primary],
     "compose/replicas": [Topology.restart_primary],
     "compose/tree": [Topology.restart_primary],
-    "compose/sentinel": [Topology.fail_over, Topology.lose_volume, Topology.restart_all],
+    "compose/sentinel": [Topology.fail_over, Topology.lose_volume, Topology.reuse_address, Topology.restart_all],
     "compose/cluster": [Topology.fail_over, Topology.hand_over, Topology.restart_all],
     "kubernetes/group": [Topology.scrape, Topology.fail_over, Topology.lose_volume, Topology.hand_over, Topology.restart_all],
     "kubernetes/cluster": [Topology.scrape, Topology.fail_over, Topology.hand_over, Topology.restart_all],
