@@ -44,6 +44,10 @@ impl Names {
         }
     }
 
+    pub fn forget(&mut self, name: &str) {
+        self.known.remove(&name.to_ascii_lowercase());
+    }
+
     /// Forgets all names but these, if there are too many.
     pub fn trim<'a>(&mut self, used: impl ExactSizeIterator<Item = &'a str>) {
         if self.known.len() > used.len() + MAX_SPARE_NAMES {
@@ -72,6 +76,12 @@ impl Names {
 
     pub fn same(&self, one: &Address, other: &Address) -> bool {
         one.port == other.port && self.same_host(&one.host, &other.host)
+    }
+
+    /// Whether these are two different names for one address and port.
+    pub fn collide(&self, one: &Address, other: &Address) -> bool {
+        let is_name = |address: &Address| address.host.parse::<IpAddr>().is_err();
+        is_name(one) && is_name(other) && !one.host.eq_ignore_ascii_case(&other.host) && self.same(one, other)
     }
 
     /// The host as others are told of it.

@@ -95,6 +95,8 @@ pub struct Link {
     /// When to try to connect again, and how many connections in succession were not made or of no use.
     pub retry_ms: u64,
     pub failures: u32,
+    /// The line for commands goes to the address that the host name last had, without a lookup.
+    pub uses_last_address: bool,
     /// Some instance that it leads to counts as down.
     pub seems_down: bool,
     /// A script that kept the node busy was told to end.
@@ -122,6 +124,7 @@ impl Link {
             greetings: 0,
             retry_ms: now_ms,
             failures: 0,
+            uses_last_address: false,
             seems_down: false,
             killed_script: false,
         }

@@ -167,6 +167,14 @@ impl Sentinel {
     /// The primary names its replicas.
     fn find_replicas(&mut self, group: &mut Group) {
         let named = group.primary.report.replicas.clone();
+        // Two connected replicas are not at one address: a lookup has had an outdated answer.
+        let collides = |replica: &&Instance| {
+            named.contains(&replica.address) && named.iter().any(|other| self.names.collide(&replica.address, other))
+        };
+        let doubtful: Vec<LinkId> = group.replicas.values().filter(collides).map(|replica| replica.link).collect();
+        for link in doubtful {
+            self.look_up_again(link);
+        }
         self.forget_twins(group, &named);
         for address in named {
             let is_known = group.replicas.values().any(|replica| self.names.same(&replica.address, &address));

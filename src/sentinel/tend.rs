@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use tracing::warn;
+
 use super::group::{Group, Settings};
 use super::hello::{CHANNEL, Hello};
 use super::info::Role;
@@ -65,6 +67,7 @@ impl Sentinel {
         if instance.address.port == 0 {
             return;
         }
+        self.leave_reassigned_address(instance.link);
         let lines: &[Line] =
             if instance.kind == Kind::Sentinel { &[Line::Commands] } else { &[Line::Commands, Line::Hellos] };
         for line in lines {
@@ -79,9 +82,30 @@ impl Sentinel {
                 {
                     address.host = ip.to_string();
                 }
+                if *line == Line::Commands {
+                    link.uses_last_address = address != link.address;
+                }
                 self.actions.push(Action::Connect { link: instance.link, line: *line, address });
             }
         }
+    }
+
+    /// Containers inherit each other's addresses: a name's last address is void once another name leads there.
+    fn leave_reassigned_address(&mut self, id: LinkId) {
+        let Some(link) = self.links.get(&id).filter(|link| link.uses_last_address) else { return };
+        let mut looked_up = self.links.values().filter(|other| other.is_up() && !other.uses_last_address);
+        if looked_up.any(|other| self.names.collide(&link.address, &other.address)) {
+            self.look_up_again(id);
+        }
+    }
+
+    /// Forgets where a link's host name led, and has the link connect anew.
+    pub(super) fn look_up_again(&mut self, id: LinkId) {
+        let Some(link) = self.links.get(&id) else { return };
+        warn!("The address of {} belongs to another host name as well: looking it up again", link.address.host);
+        self.names.forget(&link.address.host);
+        self.close(id, Line::Commands);
+        self.close(id, Line::Hellos);
     }
 
     /// Gives up a connection that takes too long to be made, or on which nothing comes any more.

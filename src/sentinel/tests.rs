@@ -506,3 +506,42 @@ fn a_primary_that_follows_a_dead_node_is_promoted_if_no_replica_can_be() {
         assert_eq!((is_promoted, sentinel.groups["group"].config_epoch), (promotes, u64::from(promotes)), "{info}");
     }
 }
+
+/// Its links `REPLICA` and `REPLICA + 1` are to cache-2 and cache-3, of which the first was last seen at the other's address.
+fn with_inherited_address() -> Sentinel {
+    let mut sentinel = watching(&[
+        "resolve-hostnames yes",
+        "announce-hostnames yes",
+        "known-replica group cache-2 6379",
+        "known-replica group cache-3 6379",
+    ]);
+    for name in ["cache-2", "cache-3"] {
+        sentinel.handle(Event::Resolved { name, ip: [10, 0, 0, 2].into() }, 1);
+    }
+    sentinel
+}
+
+#[test]
+fn the_last_address_of_a_name_is_left_when_another_name_leads_there() {
+    let mut sentinel = with_inherited_address();
+    sentinel.handle(Event::Lost { link: REPLICA, line: Line::Commands, refused: false }, 1);
+    sentinel.handle(Event::Woken, 200);
+    sentinel.handle(connected(REPLICA, Line::Commands), 201);
+    sentinel.handle(Event::Woken, 300);
+    assert!(sentinel.links[&REPLICA].is_up());
+    sentinel.handle(connected(REPLICA + 1, Line::Commands), 301);
+    sentinel.handle(Event::Woken, 400);
+    assert!(!sentinel.links[&REPLICA].is_up() && sentinel.links[&(REPLICA + 1)].is_up());
+    assert_eq!(sentinel.names.ip("cache-2"), None);
+}
+
+#[test]
+fn two_replicas_at_one_address_are_looked_up_again() {
+    let mut sentinel = with_inherited_address();
+    for link in [PRIMARY, REPLICA, REPLICA + 1] {
+        sentinel.handle(connected(link, Line::Commands), 1);
+    }
+    answer(&mut sentinel, PRIMARY, "role:master\r\nslave0:ip=cache-2,port=6379\r\nslave1:ip=cache-3,port=6379\r\n", 2);
+    // Either answer may be the outdated one.
+    assert!(!sentinel.links[&REPLICA].is_up() && !sentinel.links[&(REPLICA + 1)].is_up());
+}

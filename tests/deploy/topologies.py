@@ -120,15 +120,21 @@ class Topology:
         self.verify(f"{old.name} killed, restarted at once with an empty volume")
         assert old not in self.primaries()
 
-    def reuse_address(self):
+    def reuse_address(self, dns_is_stale=False):
         [old] = self.primaries()
         replica = next(node for node in self.nodes if node is not old)
         replica.kill()
         old.kill()
+        names = replica.names
+        replica.names = names + old.names if dns_is_stale else names
         replica.start(old.address)
         wait("a replica has taken over", self.primaries)
+        replica.names = names
         old.start()
         self.verify(f"{old.name} killed, {replica.name} restarted at its address")
+
+    def reuse_address_with_stale_dns(self):
+        self.reuse_address(dns_is_stale=True)
 
     def hand_over(self):
         old = next(node for node in self.primaries() if ask(node, "keys counter"))
@@ -172,7 +178,8 @@ STEPS = {
     "compose/tree": [Topology.restart_primary],
     "compose/sentinel": [Topology.fail_over, Topology.lose_volume, Topology.reuse_address, Topology.restart_all],
     "compose/cluster": [Topology.fail_over, Topology.hand_over, Topology.restart_all],
-    "kubernetes/group": [Topology.scrape, Topology.fail_over, Topology.lose_volume, Topology.hand_over, Topology.restart_all],
+    "kubernetes/group": [Topology.scrape, Topology.fail_over, Topology.lose_volume, Topology.reuse_address_with_stale_dns,
+                         Topology.hand_over, Topology.restart_all],
     "kubernetes/cluster": [Topology.scrape, Topology.fail_over, Topology.hand_over, Topology.restart_all],
 }
 
