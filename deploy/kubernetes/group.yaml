@@ -134,7 +134,9 @@ data:
     sentinel state-file /data/sentinel.state
     sentinel resolve-hostnames yes
     sentinel announce-hostnames yes
-    sentinel down-after-milliseconds group 3000
+    # Not less: a replica at a dead primary's address can hide the failure for 30 s more, and replicas
+    # that have been cut off for ten times this period are not promoted.
+    sentinel down-after-milliseconds group 5000
     sentinel failover-timeout group 20000
 ---
 apiVersion: v1
