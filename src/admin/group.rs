@@ -13,6 +13,7 @@ use std::{env, process, thread};
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::client::{Client, Options, entry, items};
+use crate::base::sys;
 use crate::resp::reply::Reply;
 
 const NODE_PORT: u16 = 6379;
@@ -52,9 +53,8 @@ fn command(name: &'static str) -> Command {
 
 /// Replaces this process with the node.
 pub fn join(matches: &ArgMatches) -> io::Result<()> {
-    // A container's first process gets only the signals that it handles. The handler does not outlast the exec.
-    // SAFETY: `_exit` is async-signal-safe and takes one int, as a handler does.
-    unsafe { libc::signal(libc::SIGTERM, libc::_exit as *const () as libc::sighandler_t) };
+    // A container's first process gets only the signals that it handles.
+    sys::exit_on_signal(libc::SIGTERM);
     let group = Group::of(matches)?;
     let primary = group.retry(|view| {
         if view.primary == group.node && (view.has_successor || view.is_failing_over) {

@@ -155,6 +155,12 @@ pub fn ignore_signal(signal: c_int) {
     unsafe { libc::signal(signal, libc::SIG_IGN) };
 }
 
+/// The exit code is the signal's number. Does not outlast an exec.
+pub fn exit_on_signal(signal: c_int) {
+    // SAFETY: `_exit` is async-signal-safe and takes one int, as a handler does.
+    unsafe { libc::signal(signal, libc::_exit as *const () as libc::sighandler_t) };
+}
+
 /// The child process blocks no signal, and has the default action for these.
 pub fn reset_signals_in_child<'a>(command: &'a mut Command, signals: &'static [libc::c_int]) -> &'a mut Command {
     // SAFETY: between fork and exec only async-signal-safe functions are called, on a live local.
