@@ -50,8 +50,6 @@ struct Connection {
 pub struct ReplicaSide {
     started: Instant,
     target: Option<PrimaryAddress>,
-    /// Whom the node followed last, unless it has become a primary since. Between two links it is still a replica.
-    last_target: Option<PrimaryAddress>,
     pub(super) link: Option<Link>,
     connection: Option<Connection>,
     pub links: Links,
@@ -87,7 +85,6 @@ impl ReplicaSide {
         ReplicaSide {
             started: Instant::now(),
             target: None,
-            last_target: None,
             link: None,
             connection: None,
             links: Links::new(RESOLVED),
@@ -181,7 +178,6 @@ impl Replication {
         let now_ms = self.replica.now_ms();
         let mut link = Link::new(target.host.clone(), target.port, settings(&self.config), None, now_ms);
         link.failover = self.fails_over();
-        self.replica.last_target = Some(target.clone());
         self.replica.target = Some(target);
         self.replica.link = Some(link);
         self.resume_from_here();
@@ -200,7 +196,6 @@ impl Replication {
 
     /// The node is a primary: what it has is where its own history stands.
     pub fn owns_position(&mut self) {
-        self.replica.last_target = self.replica.target.clone();
         self.replica.standing.is_own();
     }
 
@@ -601,20 +596,7 @@ impl Replication {
         status.counters.input_bytes = replica.input_bytes;
         status.counters.unexpected_errors = replica.applier.errors;
         status.loading = replica.sync.as_ref().and_then(Sync::status);
-        let (Some(link), Some(target)) = (&replica.link, &replica.target) else {
-            status.link = replica.last_target.as_ref().map(|last| {
-                let target = self.target().unwrap_or(last);
-                LinkStatus {
-                    host: target.host.clone(),
-                    port: target.port,
-                    last_io_s: -1,
-                    read_offset: replica.stream.received_offset(),
-                    applied_offset: replica.applier.applied(),
-                    ..LinkStatus::default()
-                }
-            });
-            return;
-        };
+        let (Some(link), Some(target)) = (&replica.link, &replica.target) else { return };
         let now_ms = replica.now_ms();
         let seconds_since = |ms: u64| (now_ms.saturating_sub(ms) / 1000) as i64;
         let connection = replica.connection.as_ref();
