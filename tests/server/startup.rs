@@ -101,15 +101,15 @@ fn basalts_own_options_are_checked() {
 /// What is not there yet may be configured off, never on.
 #[test]
 fn features_that_are_missing_are_refused_when_switched_on() {
-    let launch = Launch::basalt().args(&["--cluster-enabled", "yes"]);
+    let launch = Launch::basalt().args(&["--activedefrag", "yes"]);
     if launch.flavour() == Flavour::Redis {
         println!("skipped: a redis-server plays Basalt here, and has all its features");
         return;
     }
     let (status, said) = launch.run();
     assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("cluster-enabled"), "{said}");
-    Server::basalt(&["--cluster-enabled", "no", "--appendonly", "no", "--save", ""]).assert_healthy();
+    assert!(said.contains("activedefrag"), "{said}");
+    Server::basalt(&["--activedefrag", "no", "--appendonly", "no", "--save", ""]).assert_healthy();
 }
 
 #[test]
