@@ -121,6 +121,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     }
     let config = Arc::new(config);
     let mut shared = Shared::new(shards, id, restores);
+    shared.choose_first_shards(&config);
     shared.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);

@@ -167,6 +167,7 @@ impl Peer {
         if self.kind == Kind::Basalt && setup.shards > 0 {
             let pin = if setup.cpus == Cpus::Any { "no" } else { "yes" };
             args.extend([text("--shards"), setup.shards.to_string(), text("--pin"), text(pin)]);
+            args.extend([text("--shards-balance"), text("no")]);
             if setup.core_endpoints {
                 args.extend([text("--core-endpoints"), text("yes"), text("--core-port-base"), (port + 1).to_string()]);
             }

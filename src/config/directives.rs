@@ -4,13 +4,14 @@
 //! what it belongs to. The line above is its documentation, here and for users.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use super::events::KeyspaceEvents;
 use super::fields::{
-    AppendFsync, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, Field, IoDriver, LogLevel, MaxmemoryPolicy,
-    OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints, Secret, ShutdownWords,
-    Supervised, TlsAuthClients, TlsUserField,
+    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, Field, IoDriver, LogLevel,
+    MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints, Secret,
+    ShutdownWords, Supervised, TlsAuthClients, TlsUserField,
 };
 use super::names::Name;
 use super::parse::{SentinelLine, UserLine};
@@ -113,8 +114,12 @@ macro_rules! directives {
 }
 
 directives! {
-    /// Shards of the key space, one executor each; 0 is one less than there are CPUs for the process, by its affinity mask and its control group, and one at least.
-    shards: u32 = ("shards", [], Kind::Number { min: 0, max: MAX_SHARDS }, "0", Start, Threads),
+    /// The most cores that serve, one shard each; 0 is one less than there are CPUs for the process, by its affinity mask and its control group, and one at least. At run time no more than at the start.
+    shards: u32 = ("shards", [], Kind::Number { min: 0, max: MAX_SHARDS }, "0", Runtime, Threads),
+    /// How many of the shards serve; 0 leaves that to `shards-balance`.
+    shards_active: u32 = ("shards-active", [], Kind::Number { min: 0, max: MAX_SHARDS }, "0", Runtime, Threads),
+    /// Whether shards are taken and given back, and slots and connections move, as the load asks. With no, or with `core-endpoints`, all serve equal shares. shuffle moves everything at random, for tests.
+    shards_balance: Balance = ("shards-balance", [], Kind::Choice(Balance::NAMES), "yes", Runtime, Threads),
     /// Whether each shard's executor is bound to one CPU. Only where nothing else runs on these CPUs.
     pin: bool = ("pin", [], Kind::YesNo, "no", Start, Threads),
     /// How cores reach the kernel: auto is io_uring where the kernel is new enough (Linux 6.1) and allows it, and epoll elsewhere.
@@ -552,6 +557,18 @@ impl Config {
     #[inline]
     pub fn syncs_always(&self) -> bool {
         self.appendonly && self.appendfsync == AppendFsync::Always
+    }
+
+    /// `shards-balance` as it takes effect. Clients of core endpoints are not told when a slot changes its core.
+    pub fn balance(&self) -> Balance {
+        if self.core_endpoints { Balance::No } else { self.shards_balance }
+    }
+
+    /// How many shards may serve, of those that the process has started.
+    pub fn active_shards(&self, started: usize) -> RangeInclusive<usize> {
+        let bounded = |count: u32, most: usize| if count == 0 { most } else { most.min(count as usize) };
+        let most = bounded(self.shards_active, bounded(self.shards, started));
+        if self.shards_active == 0 && self.balance() == Balance::Yes { 1..=most } else { most..=most }
     }
 
     /// The port of the endpoint of `shard`, or `None` when it would lie above 65535.

@@ -461,3 +461,12 @@ choice_enum! {
         Unknown = "unknown-endpoint",
     }
 }
+
+choice_enum! {
+    /// What moves slots and connections between cores.
+    Balance {
+        Yes = "yes",
+        No = "no",
+        Shuffle = "shuffle",
+    }
+}

@@ -36,9 +36,9 @@ mod values;
 pub use directives::{Config, Origin};
 pub use events::KeyspaceEvents;
 pub use fields::{
-    AppendFsync, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, IoDriver, LogLevel, MaxmemoryPolicy,
-    OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoint, SavePoints,
-    Secret, ShutdownWords, Supervised, TlsAuthClients, TlsUserField,
+    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, IoDriver, LogLevel,
+    MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoint,
+    SavePoints, Secret, ShutdownWords, Supervised, TlsAuthClients, TlsUserField,
 };
 pub use get_set::{Changed, get, set};
 pub use names::Name;

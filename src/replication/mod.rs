@@ -33,7 +33,6 @@ use crate::shard::control::Shutdown;
 use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, Shared};
-use crate::slots::SlotMap;
 use cluster::ClusterSide;
 use files::{FILES, Files, Found};
 use primary::io::{PrimarySide, SPOOLS};
@@ -135,7 +134,7 @@ impl Replication {
     ) -> Replication {
         io.watch(SIGNALS, signals.fd());
         let primary = PrimarySide::new(&config, shared.replication_id.clone(), shared.shards());
-        let replica = ReplicaSide::new(Applier::new(commands.clone(), SlotMap::even(shared.shards())));
+        let replica = ReplicaSide::new(Applier::new(commands.clone(), shared.first_slots.copy()));
         let mut replication = Replication {
             primary,
             replica,

@@ -87,6 +87,10 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
         let current = core.with(|shard, _| shard.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
+        let started = core.with(|shard, _| shard.shared.shards());
+        if is_changed("shards") && new.shards as usize > started {
+            return Err(failure("shards", &format!("the process was started with {started}; more need a restart")));
+        }
         if is_changed("maxclients") {
             check_file_limit(&core, &new)?;
         }

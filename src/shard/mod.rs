@@ -150,7 +150,7 @@ impl Service for Shard {
 
 impl Shard {
     pub fn new(id: ExecutorId, shared: Arc<Shared>, config: Arc<Config>, commands: Arc<Commands>, seed: u64) -> Shard {
-        let slots = SlotMap::even(shared.shards());
+        let slots = shared.first_slots.copy();
         let mut shard = Shard {
             id,
             core: Weak::new(),

@@ -10,13 +10,19 @@ use super::InProcess;
 use super::data::fsync_gate::OnDisk;
 use crate::base::clock;
 use crate::base::random::random_hex;
+use crate::config::Config;
 use crate::journal::log::Sequencer;
 use crate::observe::commandlog;
 use crate::script::Registry;
+use crate::slots::SlotMap;
 
 /// What all executors may look at: identity, and a few counters that are written rarely.
 pub struct Shared {
     shards: usize,
+    /// The first so many shards get connections; the others sleep.
+    pub active: AtomicUsize,
+    /// What every executor begins with.
+    pub first_slots: SlotMap,
     pub run_id: String,
     pub replication_id: String,
     pub node_ids: Vec<String>,
@@ -73,6 +79,8 @@ impl Shared {
         let started_ms = clock::unix_ms();
         Shared {
             shards,
+            active: AtomicUsize::new(shards),
+            first_slots: SlotMap::even(shards),
             run_id: random_hex(),
             replication_id,
             node_ids: (0..shards).map(|_| random_hex()).collect(),
@@ -104,6 +112,17 @@ impl Shared {
 
     pub fn shards(&self) -> usize {
         self.shards
+    }
+
+    pub fn active_shards(&self) -> usize {
+        self.active.load(Ordering::Relaxed)
+    }
+
+    /// Lets the node begin on as few cores as it may, or on all that it may if it has data to load.
+    pub fn choose_first_shards(&mut self, config: &Config) {
+        let (least, most) = config.active_shards(self.shards).into_inner();
+        let active = if self.restores { most } else { least };
+        (self.active, self.first_slots) = (active.into(), SlotMap::even_over(active, self.shards));
     }
 
     /// The code of each library of functions.

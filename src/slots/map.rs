@@ -23,7 +23,12 @@ pub struct SlotMap {
 impl SlotMap {
     /// All cores have as many slots, one behind the other.
     pub fn even(cores: usize) -> SlotMap {
-        SlotMap::with_ends((1..=cores).map(|core| (core << SLOT_BITS).div_ceil(cores) as u16).collect())
+        SlotMap::even_over(cores, cores)
+    }
+
+    /// The same for the first `active` cores; the others have none.
+    pub fn even_over(active: usize, cores: usize) -> SlotMap {
+        SlotMap::with_ends((1..=cores).map(|core| (core.min(active) << SLOT_BITS).div_ceil(active) as u16).collect())
     }
 
     /// The cores have so many slots each. `None` if that is not all there are.

@@ -6,6 +6,7 @@
 //! - `BASALT_TEST_SERVER=/path/to/binary` plays Basalt in every suite; a `redis-server` may, and the few tests that need what
 //!   only Basalt has then say so and return
 //! - `BASALT_TEST_IO_DRIVER=epoll` lets every Basalt of a suite do its I/O with that driver, unless a test has its own choice
+//! - `BASALT_TEST_BALANCE=shuffle` lets slots and connections change their core all the time; by default they stay where they are
 #![allow(dead_code, unused_imports)] // each suite uses a part
 
 pub mod conn;

@@ -24,7 +24,8 @@ pub enum Flavour {
 }
 
 /// Directives that only Basalt knows, each with one value: left out when a redis-server plays Basalt.
-const OWN_DIRECTIVES: [&str; 5] = ["--shards", "--pin", "--io-driver", "--core-endpoints", "--core-port-base"];
+const OWN_DIRECTIVES: [&str; 6] =
+    ["--shards", "--shards-balance", "--pin", "--io-driver", "--core-endpoints", "--core-port-base"];
 
 /// Tests take their ports from below the range the kernel gives to outgoing connections, so that neither takes the other's.
 const FIRST_PORT: u32 = 17_000;
@@ -212,6 +213,11 @@ impl Launch {
         flavour_of(&self.binary)
     }
 
+    fn names_shards(&self) -> bool {
+        let text = self.file.as_ref().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
+        self.args.iter().any(|arg| arg == "--shards") || text.lines().any(|line| line.starts_with("shards "))
+    }
+
     fn command(&self) -> Command {
         let mut words = self.through.iter().map(OsString::from).chain([self.binary.clone().into_os_string()]);
         let mut command = Command::new(words.next().expect("at least the server itself"));
@@ -235,6 +241,10 @@ impl Launch {
         {
             // Before the test's own words, of which the last counts.
             command.arg("--io-driver").arg(driver);
+        }
+        if serves && self.flavour() == Flavour::Basalt && self.names_shards() {
+            // Such tests count on where keys and connections are.
+            command.arg("--shards-balance").arg(std::env::var_os("BASALT_TEST_BALANCE").unwrap_or("no".into()));
         }
         let mut args = self.args.iter().map(|a| self.fill_in(a));
         while let Some(arg) = args.next() {

@@ -125,7 +125,7 @@ impl ClusterSide {
             hold_ms: MAX_HOLD_MS,
             replies: Vec::new(),
         };
-        side.announce_cores(config, &SlotMap::even(shards));
+        side.announce_cores(config, &SlotMap::even_over(*config.active_shards(shards).end(), shards));
         Ok(Some(Box::new(side)))
     }
 

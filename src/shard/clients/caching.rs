@@ -167,7 +167,7 @@ impl Shard {
         if limit == 0 {
             return;
         }
-        let limit = (limit / self.shared.shards() as u64).max(1) as usize;
+        let limit = (limit / self.shared.active_shards() as u64).max(1) as usize;
         let caching = &mut self.caching;
         for _ in 0..most {
             if caching.table.keys() <= limit {

@@ -197,7 +197,7 @@ impl Shard {
         if all == 0 {
             return entries;
         }
-        let even = (all / self.shared.shards()).max(1);
+        let even = (all / self.shared.active_shards()).max(1);
         (entries * count(self.id) / even).max(1)
     }
 

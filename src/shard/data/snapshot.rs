@@ -246,7 +246,7 @@ impl Shard {
             return;
         }
         let queued = self.data.keyspace.queued_bytes();
-        let limit = self.config.client_output_buffer_limit.replica.hard_bytes / self.shared.shards() as u64;
+        let limit = self.config.client_output_buffer_limit.replica.hard_bytes / self.shared.active_shards() as u64;
         if limit > 0 && queued as u64 > limit {
             self.give_up_snapshot(io);
         } else if self.snapshot_holds_writers() {
