@@ -5,6 +5,7 @@
 
 pub mod acl;
 pub mod admin;
+pub mod balance;
 pub mod base;
 pub mod cluster;
 pub mod commands;

@@ -1,0 +1,168 @@
+//! Places the borders between cores by where command time is spent.
+//!
+//! A map is planned on one batch of sampled commands and must prove better on the next, so neither noise nor one slow command moves a border.
+
+use std::ops::Range;
+
+use super::{Decision, OBSERVE_MS, PATIENCE, REGRET_MS, Sample, move_ms};
+use crate::slots::{SLOTS, SlotMap};
+
+/// Sampled commands per active core that complete a batch.
+const BATCH_PER_CORE: usize = 64;
+/// So does this much sampled time per active core, for commands that are few and slow.
+const BATCH_MICROS_PER_CORE: u64 = 200_000;
+/// Sampled commands that a batch holds. Further ones are dropped.
+const BATCH_LIMIT: usize = 16 * 1024;
+/// The share of heat that is taken to be even, so that slots without samples are spread too.
+const EVEN_SHARE: f64 = 0.05;
+/// Ratio by which a new map must relieve the hottest core.
+const RELIEF: f64 = 1.3;
+
+#[derive(Default)]
+pub struct Heat {
+    batch: Vec<(u16, u32)>,
+    batch_ms: u64,
+    batch_micros: u64,
+    /// The last two complete batches, and whether they are still to be compared with the current map.
+    older: Profile,
+    newer: Profile,
+    is_fresh: bool,
+    /// When borders last moved, and how long they rest. The rest doubles while the heat keeps wandering.
+    moved_ms: u64,
+    rest_ms: u64,
+}
+
+impl Heat {
+    pub fn add(&mut self, sample: &Sample) {
+        for &(slot, micros) in sample.heat.iter().take(BATCH_LIMIT - self.batch.len()) {
+            self.batch.push((slot, micros));
+            self.batch_micros += u64::from(micros);
+        }
+        self.batch_ms += sample.elapsed_ms;
+        let active = sample.cores.len();
+        let is_enough = self.batch.len() >= (BATCH_PER_CORE * active).min(BATCH_LIMIT)
+            || self.batch_micros >= BATCH_MICROS_PER_CORE * active as u64;
+        if is_enough && self.batch_ms >= OBSERVE_MS.max(PATIENCE * move_ms(sample.keys, 1)) {
+            self.older = std::mem::replace(&mut self.newer, Profile::new(std::mem::take(&mut self.batch)));
+            (self.batch_ms, self.batch_micros, self.is_fresh) = (0, 0, true);
+        }
+    }
+
+    /// The map for a new number of active cores: even, unless the heat calls for another.
+    pub fn map(&self, active: usize, cores: usize) -> SlotMap {
+        let even = Profile::default().plan(active, cores);
+        self.improve(&even, active).unwrap_or(even)
+    }
+
+    /// Better borders between the same cores.
+    pub fn rebalance(&mut self, sample: &Sample, current: &SlotMap) -> Option<Decision> {
+        let (active, rested_ms) = (sample.cores.len(), sample.now_ms.saturating_sub(self.moved_ms));
+        if !std::mem::take(&mut self.is_fresh) || rested_ms < self.rest_ms {
+            return None;
+        }
+        let slots = self.improve(current, active)?;
+        self.rest_ms =
+            if rested_ms < self.rest_ms + REGRET_MS { (2 * self.rest_ms).clamp(OBSERVE_MS, 5 * REGRET_MS) } else { 0 };
+        self.moved_ms = sample.now_ms;
+        let [old, new] = [current, &slots].map(|map| 100.0 * self.newer.peak(map));
+        Some(Decision {
+            active,
+            slots,
+            reason: format!("hot slots put {old:.0}% of the command time on one core and new borders {new:.0}%"),
+        })
+    }
+
+    fn improve(&self, map: &SlotMap, active: usize) -> Option<SlotMap> {
+        if active == 1 || self.older.0.is_empty() {
+            return None;
+        }
+        let plan = self.older.plan(active, map.cores());
+        let is_alone = |map: &SlotMap, slot: u16| map.slots_of(map.core_of(slot)).len() == 1;
+        let is_better = |profile: &Profile| {
+            let (old, new) = (profile.peak(map), profile.peak(&plan));
+            let isolates = |slot: &u16| is_alone(&plan, *slot) && !is_alone(map, *slot);
+            old > RELIEF * new || (old > new && profile.hot_slots(active).first().is_some_and(isolates))
+        };
+        (is_better(&self.newer) && is_better(&self.older)).then_some(plan)
+    }
+}
+
+/// The sampled slots in ascending order, each with the microseconds up to and including it.
+#[derive(Default)]
+struct Profile(Vec<(u16, f64)>);
+
+impl Profile {
+    fn new(mut batch: Vec<(u16, u32)>) -> Profile {
+        batch.sort_unstable_by_key(|(slot, _)| *slot);
+        let mut sum = 0.0;
+        let sums = batch.chunk_by(|a, b| a.0 == b.0).map(|same| {
+            sum += same.iter().map(|(_, micros)| f64::from(*micros).max(1.0)).sum::<f64>();
+            (same[0].0, sum)
+        });
+        Profile(sums.collect())
+    }
+
+    /// The share of the heat in the slots before `end`.
+    fn below(&self, end: u16) -> f64 {
+        let even = f64::from(end) / f64::from(SLOTS);
+        let Some((_, total)) = self.0.last() else { return even };
+        let sampled = self.0.partition_point(|(slot, _)| *slot < end).checked_sub(1).map_or(0.0, |last| self.0[last].1);
+        EVEN_SHARE * even + (1.0 - EVEN_SHARE) * sampled / total
+    }
+
+    fn share(&self, slots: &Range<u16>) -> f64 {
+        self.below(slots.end) - self.below(slots.start)
+    }
+
+    /// The share of the hottest core.
+    fn peak(&self, map: &SlotMap) -> f64 {
+        (0..map.cores()).map(|core| self.share(&map.slots_of(core))).fold(0.0, f64::max)
+    }
+
+    /// Slots with more than one core's fair share, hottest first. Only so many that a core is left for each range around them.
+    fn hot_slots(&self, active: usize) -> Vec<u16> {
+        let fair = self.0.last().map_or(0.0, |(_, total)| total / active as f64);
+        let mut before = 0.0;
+        let each = self.0.iter().map(|&(slot, sum)| (slot, sum - std::mem::replace(&mut before, sum)));
+        let mut hot: Vec<_> = each.filter(|(_, micros)| *micros > fair).collect();
+        hot.sort_by(|a, b| b.1.total_cmp(&a.1));
+        hot.into_iter().take((active - 1) / 2).map(|(slot, _)| slot).collect()
+    }
+
+    /// Gives each hot slot a core, and divides the other cores among the ranges in between by their heat.
+    fn plan(&self, active: usize, cores: usize) -> SlotMap {
+        let mut cuts: Vec<u16> =
+            self.hot_slots(active).into_iter().flat_map(|slot| [slot, slot + 1]).chain([0, SLOTS]).collect();
+        cuts.sort_unstable();
+        cuts.dedup();
+        let mut parts: Vec<(Range<u16>, u16)> = cuts.windows(2).map(|pair| (pair[0]..pair[1], 1)).collect();
+        for _ in parts.len()..active {
+            let per_core = |(slots, owners): &(Range<u16>, u16)| self.share(slots) / f64::from(*owners);
+            let divisible = parts.iter_mut().filter(|(slots, owners)| slots.len() > usize::from(*owners));
+            if let Some((_, owners)) = divisible.max_by(|a, b| per_core(a).total_cmp(&per_core(b))) {
+                *owners += 1;
+            }
+        }
+        let mut counts = Vec::with_capacity(cores);
+        for (mut slots, owners) in parts {
+            for left in (1..=owners).rev() {
+                let end = self.first_border(&slots, left);
+                counts.push(end - slots.start);
+                slots.start = end;
+            }
+        }
+        counts.resize(cores, 0);
+        SlotMap::with_counts(&counts).expect("the parts cover all slots")
+    }
+
+    /// Where the first of so many equally hot, non-empty parts of `slots` ends.
+    fn first_border(&self, slots: &Range<u16>, parts: u16) -> u16 {
+        let wanted = self.below(slots.start) + self.share(slots) / f64::from(parts);
+        let (mut low, mut high) = (slots.start + 1, slots.end + 1 - parts);
+        while high - low > 1 {
+            let middle = low.midpoint(high);
+            if self.below(middle) < wanted { low = middle } else { high = middle }
+        }
+        if wanted - self.below(low) < self.below(high) - wanted { low } else { high }
+    }
+}
