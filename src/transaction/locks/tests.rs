@@ -53,7 +53,7 @@ fn readers_share_and_a_waiting_writer_holds_up_later_readers() {
     assert!(!table.is_free(key(1), Mode::Shared), "a reader would overtake the writer");
     assert!(table.is_free(key(2), Mode::Exclusive));
     assert_eq!((table.len(), table.waiting(), table.keys()), (5, 3, 1));
-    assert_eq!(release(&mut table, second), []);
+    assert!(release(&mut table, second).is_empty());
     assert_eq!(release(&mut table, first), [2]);
     assert_eq!(release(&mut table, writer), [3, 4]);
     assert!(table.is_free(key(1), Mode::Shared));
@@ -68,7 +68,7 @@ fn a_request_is_granted_as_a_whole() {
     let both = later(table.acquire(&writes(&[1, 2, 3]), 2));
     assert!(!table.is_free(key(3), Mode::Shared), "what waits for the other keys has its turn on this one");
     later(table.acquire(&writes(&[3]), 3));
-    assert_eq!(release(&mut table, one), []);
+    assert!(release(&mut table, one).is_empty());
     assert_eq!(release(&mut table, two), [2]);
     assert_eq!(release(&mut table, both), [3]);
 }
@@ -104,7 +104,7 @@ fn trying_takes_all_or_nothing_and_overtakes_nobody() {
     assert_eq!(table.try_acquire(&reads(&[1])), None);
     assert_eq!(table.try_acquire(&reads(&[2])), None);
     assert_eq!(release(&mut table, held), [7]);
-    assert_eq!(release(&mut table, waits), []);
+    assert!(release(&mut table, waits).is_empty());
     assert!(table.is_idle());
     assert_eq!(table.keys(), 0);
 }
@@ -122,7 +122,7 @@ fn the_whole_shard_in_turn_with_its_keys() {
     later(table.acquire(&reads(&[3]), 4));
     later(table.acquire(&writes(&[3]), 5));
     assert_eq!(release(&mut table, writer), [2]);
-    assert_eq!(release(&mut table, reader), []);
+    assert!(release(&mut table, reader).is_empty());
     assert_eq!(release(&mut table, scan), [3]);
     assert_eq!(release(&mut table, flush), [4]);
 }
@@ -137,7 +137,7 @@ fn the_whole_shard_read_with_one_key_written() {
     assert!(!table.is_free(key(1), Mode::Shared));
     assert!(!table.is_free(key(2), Mode::Exclusive));
     assert_eq!(table.try_acquire(&Claims::all(Mode::Shared)), None);
-    assert_eq!(release(&mut table, ticket), []);
+    assert!(release(&mut table, ticket).is_empty());
 }
 
 #[test]
