@@ -79,6 +79,9 @@ counters! {
     /// Commands sent to the core that owns their keys, and commands executed for another core.
     remote_commands_sent,
     remote_commands_executed,
+    /// Connections that came from another core, and moves away from this one that were called off.
+    connections_moved_in,
+    connection_moves_cancelled,
     /// Of snapshots: segments that were written down by the walk, keys before it as they were about to change, and bytes of records.
     snapshot_walked_segments,
     snapshot_forced_keys,

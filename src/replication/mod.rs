@@ -353,6 +353,7 @@ impl Replication {
             | Message::ReadyKey(_)
             | Message::ReadyKeyBack(_)
             | Message::Connection(_)
+            | Message::MovedClient(_)
             | Message::Changed(_)
             | Message::Notice(_)
             | Message::Question(_)

@@ -321,10 +321,14 @@ impl<M> Io<M> {
         self.told.push_back(Told::Event(Event::Connected { socket: id, error: Some(error) }));
     }
 
+    /// Whether the connection is open, and nothing is being received or sent.
+    pub fn can_detach(&mut self, id: SocketId) -> bool {
+        self.open.socket(id).is_some_and(|socket| !(socket.busy() || socket.is_receiving() || socket.closing))
+    }
+
     /// Takes a connection out of this executor, so that another can have it. Only while nothing is being received or sent; else it is closed.
     pub fn detach(&mut self, id: SocketId) -> Option<Detached> {
-        let socket = self.open.socket(id)?;
-        if socket.busy() || socket.is_receiving() || socket.closing {
+        if !self.can_detach(id) {
             self.close(id);
             return None;
         }

@@ -7,6 +7,7 @@ use std::time::Instant;
 use super::batch::Origin;
 use super::limits::{REPLIES_WAITING, REQUESTED_BYTES};
 use super::multi::{Multi, Running};
+use super::placement::Placement;
 use super::reply_queue::Replies;
 use super::{Routing, Session};
 use crate::acl::Users;
@@ -72,6 +73,8 @@ impl PauseReason {
     pub const MEMORY: PauseReason = PauseReason(1 << 11);
     /// Its next command reads what the stream of the primary may be about to change.
     pub const STREAM: PauseReason = PauseReason(1 << 12);
+    /// It is about to move to another core.
+    pub const MOVING: PauseReason = PauseReason(1 << 13);
     /// A command is at work that has not answered yet.
     pub const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
 
@@ -218,6 +221,7 @@ pub struct Client {
     pub about: About,
     pub session: Session,
     pub traffic: Traffic,
+    pub placement: Placement,
     pub block: Block,
     pub output: Output,
     /// Why its next command does not run yet.
@@ -283,6 +287,7 @@ impl Client {
             about,
             session,
             traffic: Traffic { active_ms: now_ms, ..Traffic::default() },
+            placement: Placement::default(),
             block: Block::default(),
             output,
             paused_by: PauseReason::default(),

@@ -11,6 +11,7 @@ pub mod batch;
 pub mod client;
 pub mod limits;
 pub mod multi;
+pub mod placement;
 pub mod reply_queue;
 pub mod table;
 
@@ -60,11 +61,12 @@ impl Routing {
     }
 }
 
-pub struct Session {
+/// `U` stands for the user: a core's own copy, or its name while the session is between two cores.
+pub struct Session<U = Rc<User>> {
     pub database: usize,
     pub proto: Proto,
     /// `None` for what the node runs on its own behalf, such as the stream of its primary.
-    user: Option<Rc<User>>,
+    user: Option<U>,
     /// It has logged in, or the default user needs no password.
     authenticated: bool,
     /// It has given a password, or came when none was needed.
@@ -81,7 +83,42 @@ pub struct Session {
     pub modes: Modes,
 }
 
+impl<U> Session<U> {
+    fn with_user<V>(&self, user: Option<V>) -> Session<V> {
+        let Session { database, proto, authenticated, logged_in, is_checked, .. } = *self;
+        let Session { no_evict, no_touch, read_only, asking, reply_mode, modes, .. } = *self;
+        Session {
+            database,
+            proto,
+            user,
+            authenticated,
+            logged_in,
+            is_checked,
+            no_evict,
+            no_touch,
+            read_only,
+            asking,
+            reply_mode,
+            modes,
+        }
+    }
+}
+
+impl Session<String> {
+    /// A client's session on the core that has these users. `None` if its user is not among them.
+    pub fn attach(&self, users: &Users) -> Option<Session> {
+        let mut session = self.with_user(Some(users.get(self.user.as_ref()?.as_bytes())?.clone()));
+        session.update_user(users);
+        Some(session)
+    }
+}
+
 impl Session {
+    /// The form in which it can be sent to another core.
+    pub fn detach(self) -> Session<String> {
+        self.with_user(self.user.as_ref().map(|user| user.name().to_owned()))
+    }
+
     /// A session of the node itself, which may do everything.
     pub fn internal() -> Session {
         Session {

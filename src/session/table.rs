@@ -23,6 +23,8 @@ pub struct ClientTable {
     throttled: Vec<SocketId>,
     /// Where the next sweep begins.
     sweep_from: usize,
+    /// Where the next round of placement begins.
+    weigh_from: usize,
     spare_outputs: Vec<Out>,
 }
 
@@ -67,10 +69,13 @@ impl ClientTable {
 
     /// The next of [`SWEEP_PARTS`] parts of all clients.
     pub fn sweep(&mut self) -> impl Iterator<Item = &mut Connection> {
-        let count = self.connections.len();
-        let from = if self.sweep_from < count { self.sweep_from } else { 0 };
-        self.sweep_from = (from + count.div_ceil(SWEEP_PARTS)).min(count);
-        self.connections[from..self.sweep_from].iter_mut().flatten().map(|connection| &mut **connection)
+        let most = self.connections.len().div_ceil(SWEEP_PARTS);
+        next_part(&mut self.connections, &mut self.sweep_from, most)
+    }
+
+    /// Up to `most` clients, behind those of the last call.
+    pub fn next_to_weigh(&mut self, most: usize) -> impl Iterator<Item = &mut Connection> {
+        next_part(&mut self.connections, &mut self.weigh_from, most)
     }
 
     // Turns
@@ -185,6 +190,16 @@ impl ClientTable {
     pub fn shed(&mut self) {
         self.spare_outputs.truncate(self.spare_outputs.len() / 2);
     }
+}
+
+fn next_part<'a>(
+    connections: &'a mut [Option<Box<Connection>>],
+    cursor: &mut usize,
+    most: usize,
+) -> impl Iterator<Item = &'a mut Connection> {
+    let from = if *cursor < connections.len() { *cursor } else { 0 };
+    *cursor = (from + most).min(connections.len());
+    connections[from..*cursor].iter_mut().flatten().map(|connection| &mut **connection)
 }
 
 #[inline]

@@ -10,6 +10,7 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 
 use super::barrier::NOBODY;
+use super::clients::moves::hold_moves;
 use super::control::Control;
 use super::key_changes::Author;
 use super::message::Job;
@@ -129,6 +130,15 @@ impl Call {
         let (in_block, now_ms) = (self.locked, self.script_now_ms);
         on_all(&self.core, move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, &f))
             .await
+    }
+
+    /// The same while no client changes its core, so that `f` meets each exactly once.
+    pub async fn on_all_clients<R: Send + 'static>(
+        &self,
+        f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+    ) -> Vec<R> {
+        let _hold = hold_moves(&self.core).await;
+        self.on_all(f).await
     }
 
     /// Runs `f` on one shard once it has that lock there, if the node's state then allows the command.

@@ -113,3 +113,20 @@ pub const BUSY_LOCKS: usize = 32;
 pub const SCRIPTS_UNDER_WAY: usize = 64 * 1024;
 /// Time for a client to complete its TLS handshake, in which it holds one of `maxclients`.
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
+
+/// How long a client is paused for a move to another core before the move is called off.
+pub const MOVE_PATIENCE: Duration = Duration::from_millis(8);
+/// But at least so many ticks: a reply from another core and its send take these, however long they are.
+pub const MOVE_PATIENCE_TICKS: u32 = 4;
+/// How long after a move a connection is not moved for its keys or its load.
+pub const MOVE_REST_MS: u64 = 1000;
+/// Connections that one round of placement looks at. The next round continues behind them.
+pub const WEIGHED_A_ROUND: usize = 4096;
+/// How often a question about all clients checks whether those in transit have arrived.
+pub const TRANSIT_POLL: Duration = Duration::from_micros(100);
+/// Command time between two samples of slot heat and client affinity.
+pub const SAMPLE_PERIOD_US: u32 = 40;
+/// Periods that one sample stands for at most, so that a command whose thread was preempted does not pass for a hot slot.
+pub const PERIODS_A_SAMPLE: u32 = 25;
+/// Samples of slot heat that wait to be taken. Further ones are dropped.
+pub const HEAT_SAMPLES: usize = 8192;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tracing::error;
 
 use super::clients::caching::FlushId;
+use super::clients::moves::MovedClient;
 use super::clients::publish::Publications;
 use super::cluster::BusMessages;
 use super::control::Control;
@@ -59,6 +60,8 @@ pub enum Message {
     ReadyKeyBack(Box<ReadyKey>),
     /// A connection accepted elsewhere, to be served here.
     Connection(Box<Arrival>),
+    /// A client of the sender, to be served here from now on.
+    MovedClient(Box<MovedClient>),
     /// What has changed, for clients over there that track keys.
     Changed(Box<Messages>),
     /// Bookkeeping for the other core, without an answer.
@@ -184,6 +187,7 @@ impl Shard {
             Message::ReadyKey(offer) => self.on_ready_key(io, offer),
             Message::ReadyKeyBack(offer) => self.on_ready_key_back(io, from, *offer),
             Message::Connection(arrival) => self.on_arrival(io, *arrival),
+            Message::MovedClient(moved) => self.on_moved_client(io, *moved),
             Message::Notice(notice) => self.on_notice(io, from, *notice),
             Message::Question(job) => job(self, io),
             Message::Answer { token, value } => self.on_answer(token, value),

@@ -1,9 +1,11 @@
 //! What a core measures of its commands: durations, counts, the command logs, hot keys, slot statistics and the latency monitor.
 //!
 //! A command pays one comparison for the last four, [`Metrics::observes`]. While sizes are logged or hot keys or slots are tracked, every command passes it.
+//! The same comparison samples commands by their time, for the placement of slots and connections.
 
 use std::sync::atomic::Ordering;
 
+use super::limits::{HEAT_SAMPLES, PERIODS_A_SAMPLE, SAMPLE_PERIOD_US};
 use super::{Shard, Shared};
 use crate::base::clock::{self, TickRate};
 use crate::base::sys::CpuTime;
@@ -21,6 +23,8 @@ use crate::session::batch::Response;
 use crate::session::client::Client;
 use crate::slots::slot_of;
 
+const SAMPLE_PERIOD_NANOSECONDS: i64 = SAMPLE_PERIOD_US as i64 * 1000;
+
 pub struct Metrics {
     pub stats: ShardStats,
     /// By [`Kind`].
@@ -33,6 +37,12 @@ pub struct Metrics {
     logged_from_nanoseconds: u64,
     /// The same, but 0 while hot keys or slots are tracked.
     observed_from_nanoseconds: u64,
+    /// Command time until a command is observed. Never above `observed_from_nanoseconds`, so a command of that duration always uses it up.
+    budget_nanoseconds: i64,
+    /// Command time from the end of the budget to the next sample. `None` on a node with one shard, which takes no samples.
+    sample_after_nanoseconds: Option<i64>,
+    /// Slots with their sampled microseconds.
+    heat: Vec<(u16, u32)>,
     rate: TickRate,
     /// When the tick and the running command began, in clock ticks.
     tick_began: u64,
@@ -49,6 +59,9 @@ impl Metrics {
             latency: LatencyMonitor::new(config.latency_monitor_threshold),
             logged_from_nanoseconds: 0,
             observed_from_nanoseconds: 0,
+            budget_nanoseconds: 0,
+            sample_after_nanoseconds: (shared.shards() > 1).then_some(SAMPLE_PERIOD_NANOSECONDS),
+            heat: Vec::new(),
             rate: TickRate::measure(),
             tick_began: clock::ticks(),
             command_began: 0,
@@ -80,6 +93,20 @@ impl Metrics {
     fn update_threshold(&mut self) {
         let tracks = self.slots.is_on() || self.hot_keys().is_some_and(HotKeys::is_active);
         self.observed_from_nanoseconds = if tracks { 0 } else { self.logged_from_nanoseconds };
+        self.renew_budget();
+    }
+
+    /// Returns the microseconds that the latest command stands for as a sample; 0 if it is none.
+    fn renew_budget(&mut self) -> u32 {
+        let threshold = i64::try_from(self.observed_from_nanoseconds).unwrap_or(i64::MAX);
+        let left = std::mem::replace(&mut self.budget_nanoseconds, threshold);
+        let Some(after) = &mut self.sample_after_nanoseconds else { return 0 };
+        let overdue = -after.saturating_add(left).max(-i64::MAX);
+        let periods = overdue.div_euclid(SAMPLE_PERIOD_NANOSECONDS) + 1;
+        let until_next = SAMPLE_PERIOD_NANOSECONDS - overdue.rem_euclid(SAMPLE_PERIOD_NANOSECONDS);
+        self.budget_nanoseconds = threshold.min(until_next);
+        *after = until_next - self.budget_nanoseconds;
+        periods.clamp(0, PERIODS_A_SAMPLE.into()) as u32 * SAMPLE_PERIOD_US
     }
 
     pub fn log(&mut self, kind: Kind) -> &mut CommandLog {
@@ -152,10 +179,11 @@ impl Metrics {
         self.rate.nanoseconds(ticks, clock::ticks())
     }
 
-    /// Whether a command of this duration is to be passed to [`Shard::observe`].
+    /// Charges a command of this duration to the budget. If true, it must be passed to [`Shard::observe`].
     #[inline]
-    pub fn observes(&self, nanoseconds: u64) -> bool {
-        nanoseconds >= self.observed_from_nanoseconds
+    pub fn observes(&mut self, nanoseconds: u64) -> bool {
+        self.budget_nanoseconds = self.budget_nanoseconds.wrapping_sub_unsigned(nanoseconds);
+        self.budget_nanoseconds <= 0
     }
 
     /// Counts a command that has run, on its client's core.
@@ -177,6 +205,13 @@ impl Shard {
         reply_bytes: usize,
     ) {
         let command = self.commands.get(id);
+        let sampled_us = self.metrics.renew_budget();
+        if sampled_us > 0 {
+            self.sample(client, command, args, sampled_us);
+        }
+        if nanoseconds < self.metrics.observed_from_nanoseconds {
+            return;
+        }
         let flags = command.flags;
         let now_s = self.now_ms / 1000;
         let (request_bytes, reply_bytes) = (args.request_bytes() as u64, reply_bytes as u64);
@@ -204,6 +239,23 @@ impl Shard {
         self.metrics.latency.observe(event, now_s, nanoseconds / 1_000_000);
     }
 
+    fn sample(&mut self, client: &Client, command: &Command, args: &Args<'_>, sampled_us: u32) {
+        let Some(slot) = first_slot(command, args) else { return };
+        if self.metrics.heat.len() < HEAT_SAMPLES {
+            self.metrics.heat.push((slot, sampled_us));
+        }
+        client.placement.sampled_us.update(|us| us.saturating_add(sampled_us));
+        client.placement.affinity.update(|affinity| affinity.with_sample(self.slots.core_of(slot)));
+    }
+
+    /// The slots that this core's clients have used since the last call, with sampled microseconds of command time. Slots may repeat.
+    pub fn take_heat(&mut self) -> Vec<(u16, u32)> {
+        // The buffer stays, so that sampling does not allocate.
+        let heat = self.metrics.heat.clone();
+        self.metrics.heat.clear();
+        heat
+    }
+
     /// Counts a command of the primary's stream that has come without a client.
     #[cold]
     pub(super) fn count_applied_for_slot(&mut self, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
@@ -213,14 +265,18 @@ impl Shard {
 
     /// What a write propagates is estimated by its request: measuring it would cost every write.
     fn count_for_slot(&mut self, command: &Command, args: &Args<'_>, mut usage: Usage) {
-        let mut first = None;
-        keys::for_each_routed(command, args, |index| first = first.or(Some(index)));
-        let Some(first) = first else { return };
+        let Some(slot) = first_slot(command, args) else { return };
         if command.flags.has(Flags::WRITE) {
             usage.bytes_out += usage.bytes_in * self.shared.replicas.load(Ordering::Relaxed) as u64;
         }
-        self.metrics.slots.add(slot_of(args.get(first)), usage);
+        self.metrics.slots.add(slot, usage);
     }
+}
+
+fn first_slot(command: &Command, args: &Args<'_>) -> Option<u16> {
+    let mut first = None;
+    keys::for_each_routed(command, args, |index| first = first.or(Some(index)));
+    first.and_then(|index| args.opt(index)).map(slot_of)
 }
 
 pub(super) fn read_times() -> Times {

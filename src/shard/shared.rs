@@ -7,6 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::InProcess;
+use super::clients::moves::Transit;
 use super::data::fsync_gate::OnDisk;
 use crate::base::clock;
 use crate::base::random::random_hex;
@@ -30,6 +31,9 @@ pub struct Shared {
     pub started_ms: u64,
     /// Clients of each shard; a connection is counted where it is placed before it gets there.
     pub clients: Vec<PaddedCount>,
+    /// Their sum, which cannot be taken from the parts while clients move.
+    all_clients: AtomicUsize,
+    pub(super) transit: Transit,
     /// Keys of each shard that eviction could take, as of its last look; kept only while `maxmemory` is set.
     pub evictable: Vec<PaddedCount>,
     pub next_client_id: AtomicU64,
@@ -87,6 +91,8 @@ impl Shared {
             started: Instant::now(),
             started_ms,
             clients: (0..shards).map(|_| PaddedCount::default()).collect(),
+            all_clients: AtomicUsize::new(0),
+            transit: Transit::default(),
             evictable: (0..shards).map(|_| PaddedCount::default()).collect(),
             next_client_id: AtomicU64::new(1),
             next_log_ids: Default::default(),
@@ -130,9 +136,23 @@ impl Shared {
         self.scripts.libraries().codes().map(Bytes::copy_from_slice).collect()
     }
 
+    pub fn add_client(&self, shard: usize) {
+        self.clients[shard].0.fetch_add(1, Ordering::Relaxed);
+        self.all_clients.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn move_client(&self, from: usize, to: usize) {
+        self.clients[to].0.fetch_add(1, Ordering::Relaxed);
+        self.clients[from].0.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub fn remove_client(&self, shard: usize) {
+        self.clients[shard].0.fetch_sub(1, Ordering::Relaxed);
+        self.all_clients.fetch_sub(1, Ordering::Relaxed);
+    }
+
     /// What `maxclients` counts: clients and, as in Redis, replicas.
     pub fn client_count(&self) -> usize {
-        let clients: usize = self.clients.iter().map(|count| count.0.load(Ordering::Relaxed)).sum();
-        clients + self.replicas.load(Ordering::Relaxed)
+        self.all_clients.load(Ordering::Relaxed) + self.replicas.load(Ordering::Relaxed)
     }
 }

@@ -8,6 +8,7 @@ mod admin;
 mod churn;
 mod client_tools;
 mod configuration;
+mod connection_moves;
 mod connections;
 mod core_endpoints;
 mod epoll;

@@ -20,7 +20,7 @@ use crate::session::client::{Client, Connection, Input, Kept, PauseReason};
 use crate::shard::limits::{
     HANDSHAKE_TIMEOUT_MS, OUTBOX_BATCHES, OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES, UNAUTHENTICATED_OUTPUT_BYTES,
 };
-use crate::shard::listeners::{self, LISTENER_CORE, LISTENER_UNIX};
+use crate::shard::listeners::{self, LISTENER_CORE, LISTENER_IN_PROCESS, LISTENER_UNIX};
 use crate::shard::{Arrival, Message, Shard, ShardIo};
 use crate::types::lazy_free;
 
@@ -74,7 +74,7 @@ impl Shard {
     pub(super) fn assign_to_shard(&mut self, io: &mut ShardIo, arrival: Arrival) {
         // A client of a core's own port has chosen its core; any other goes where the fewest are.
         let target = if arrival.listener == LISTENER_CORE { self.id } else { self.emptiest() };
-        self.shared.clients[target].0.fetch_add(1, Ordering::Relaxed);
+        self.shared.add_client(target);
         if target == self.id {
             self.on_arrival(io, arrival);
         } else {
@@ -90,10 +90,11 @@ impl Shard {
             && ends.peer.is_some_and(|peer| open(peer.ip()))
     }
 
-    /// The shard with the fewest clients; this one if it is among them.
+    /// The active shard with the fewest clients; this one if it is among them.
     fn emptiest(&self) -> usize {
         let count = |shard: usize| self.shared.clients[shard].0.load(Ordering::Relaxed);
-        (0..self.shared.shards()).min_by_key(|shard| (count(*shard), *shard != self.id)).unwrap_or(self.id)
+        let active = self.shared.active_shards();
+        (0..active).min_by_key(|shard| (count(*shard), *shard != self.id)).unwrap_or(self.id)
     }
 
     /// Begins to serve a connection that was counted here already.
@@ -104,6 +105,7 @@ impl Shard {
         let id = self.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
         let unix_path = (listener == LISTENER_UNIX).then(|| self.config.unixsocket.clone());
         let client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.now_ms);
+        client.placement.pinned.set(matches!(listener, LISTENER_CORE | LISTENER_IN_PROCESS));
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         if listeners::uses_tls(listener, &self.config) {
             self.begin_handshake(io, socket);
@@ -199,6 +201,9 @@ impl Shard {
         }
         if input.ended {
             return self.finish_input(client);
+        }
+        if client.paused_by.has(PauseReason::MOVING) {
+            return Fate::Keep;
         }
         let full = client.paused_by.any() && input.bytes.len() >= STALLED_INPUT_BYTES;
         let large = !client.paused_by.any() && input.parser.large().is_some_and(|large| !large.is_full());
@@ -337,6 +342,9 @@ impl Shard {
         // Before the commands: what a client published reaches subscribers before what it did afterwards.
         self.post_publications(io);
         self.post_batches(io);
+        if self.moves.is_on() {
+            self.tend_moves(io);
+        }
         debug_assert!(self.data.is_log_closed(), "something was written behind the end of the tick's batch");
         self.metrics.end_tick();
         if self.clients.has_runnable() {

@@ -3,8 +3,6 @@
 //! A connection goes when nothing of it is on its way: all it was answered has left, and its receive has ended. What it sent behind its PSYNC goes
 //! along.
 
-use std::sync::atomic::Ordering;
-
 use crate::commands::replication::ReplicaCapabilities;
 use crate::commands::{Handler, Server};
 use crate::resp::Args;
@@ -61,7 +59,7 @@ impl Shard {
         self.unwatch(io, &mut connection.client);
         self.stop_tracking(io, &mut connection.client);
         if !connection.client.session.modes.applies {
-            self.shared.clients[self.id].0.fetch_sub(1, Ordering::Relaxed);
+            self.shared.remove_client(self.id);
         }
         self.stop_monitor(io, &mut connection.client);
         if connection.client.subscribed {

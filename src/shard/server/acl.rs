@@ -18,6 +18,7 @@ use crate::commands::{Acl, Error, Outcome, clipped};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::client::Client;
 use crate::shard::Shard;
+use crate::shard::clients::moves::hold_moves;
 use crate::shard::configuration::{self, in_turn};
 use crate::shard::fanout::{Call, SHUTTING_DOWN, on_all};
 
@@ -102,6 +103,7 @@ async fn change(call: &Call, plan: fn(&Shard, &Args<'_>) -> Result<Change, Error
     let made = in_turn(&call.core, move |core| async move {
         let change = Arc::new(core.with(|shard, _| plan(shard, &args.args()))?);
         let removed = change.removed.clone();
+        let _hold = hold_moves(&core).await;
         on_all(&core, move |shard, io| shard.change_users(io, &change, Some(asking))).await;
         // A Sentinel rewrites its file by itself, from the configuration that its executor has.
         if let Some(config) = core.with(|shard, _| shard.is_sentinel().then(|| configuration::with_users(shard))) {

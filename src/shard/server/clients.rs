@@ -176,7 +176,10 @@ impl Shard {
             output_list: client.output.ready.attached.len(),
             output_memory: output,
             total_memory: size_of::<Connection>() + input + output,
-            events: Events { read: !client.paused_by.any() || at_work, write: client.output.sending_bytes > 0 },
+            events: Events {
+                read: !client.paused_by.any() || client.paused_by == PauseReason::MOVING || at_work,
+                write: client.output.sending_bytes > 0,
+            },
             command: client.traffic.last_command.map(|id| self.commands.full_name(id).to_owned()),
             user: client.session.user().map(|user| user.name().to_owned()),
             redirect: Some(redirection(client.tracking.as_deref())),
@@ -248,7 +251,7 @@ fn with_existing<R>(call: &Call, parse: impl FnOnce(&Existing<'_>) -> R) -> R {
 async fn list(call: Rc<Call>) -> Result<Out, Error> {
     let request = with_existing(&call, |existing| ListRequest::parse(&call.args(), existing))?;
     let links = links(&call).await?;
-    let clients = call.on_all(|shard, io| shard.describe_all(io)).await;
+    let clients = call.on_all_clients(|shard, io| shard.describe_all(io)).await;
     let clients = clients.into_iter().flatten().chain(links).collect();
     let text =
         request.render(clients, call.client_id, call.most_reply_bytes()).ok_or_else(|| call.reply_too_large())?;
@@ -312,7 +315,7 @@ async fn kill(call: Rc<Call>) -> Result<Out, Error> {
     let request = with_existing(&call, |existing| KillRequest::parse(&call.args(), existing))?;
     let (wanted, asking) = (request.clone(), call.client_id);
     let links = links(&call).await?;
-    let killed = call.on_all(move |shard, io| shard.kill(io, &wanted, asking)).await;
+    let killed = call.on_all_clients(move |shard, io| shard.kill(io, &wanted, asking)).await;
     let killed_links = kill_links(&call, links.into_iter().filter(|link| request.matches(link, asking))).await;
     written(call.proto, |out| {
         request.write_reply(out, killed.iter().sum::<u64>() + killed_links);
@@ -354,7 +357,7 @@ async fn pause(call: Rc<Call>) -> Result<Out, Error> {
 
 async fn unblock(call: Rc<Call>) -> Result<Out, Error> {
     let UnblockRequest { id, reason } = UnblockRequest::parse(&call.args())?;
-    let unblocked = call.on_all(move |shard, io| shard.unblock(io, id, reason)).await;
+    let unblocked = call.on_all_clients(move |shard, io| shard.unblock(io, id, reason)).await;
     call.int(i64::from(unblocked.contains(&true)))
 }
 

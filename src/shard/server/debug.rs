@@ -30,6 +30,10 @@ pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
     let sub = args.get(1).to_ascii_lowercase();
     match (sub.as_slice(), args.len()) {
         (b"help", 2) => help(&call),
+        (b"shuffle-clients", 2) => {
+            call.on_all(|shard, io| shard.shuffle_connections(io)).await;
+            call.ok()
+        }
         (b"sleep", 3) => sleep(&call).await,
         (b"object", 3) => object(&call).await,
         (b"core-slots", 2..) => core_slots(&call).await,
@@ -92,6 +96,8 @@ const HELP: &[&str] = &[
     "    Stop or resume the search for expired keys.",
     "SET-DISABLE-DENY-SCRIPTS <0|1>",
     "    Let scripts call DEBUG PROTOCOL and SLEEP.",
+    "SHUFFLE-CLIENTS",
+    "    Move every connection that can move to another active core.",
     "SLEEP <seconds>",
     "    Stop every core for so long; decimals allowed.",
     "SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>",

@@ -90,7 +90,7 @@ async fn gather(call: &Call) -> Result<NodeInfo, Error> {
     // Before the picture takes memory itself, of which a core with many kinds of commands needs a good part of a megabyte.
     let used = memory::used_bytes() as u64;
     let status = replication::status(call).await?;
-    let reports = call.on_all(|shard, io| shard.report(io)).await;
+    let reports = call.on_all_clients(|shard, io| shard.report(io)).await;
     Ok(call.here(|shard, io| shard.node_info(io.driver(), used, &reports, status)))
 }
 

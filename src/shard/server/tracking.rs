@@ -34,7 +34,9 @@ impl Shard {
         });
     }
 
+    /// The target is known by its core and socket from here on, so it stays there.
     fn redirect(&self, id: u64, client: &Client) -> Redirect {
+        client.placement.pinned.set(true);
         Redirect { id, target: Some(Tracker { core: self.id, socket: client.socket }) }
     }
 
@@ -91,7 +93,7 @@ async fn tracking(call: Rc<Call>) -> Result<Out, Error> {
     let redirect = match redirect {
         None => None,
         Some(id) => {
-            let found = call.on_all(move |shard, _| shard.redirect_here(id)).await;
+            let found = call.on_all_clients(move |shard, _| shard.redirect_here(id)).await;
             Some(found.into_iter().flatten().next().ok_or(NO_SUCH_REDIRECT)?)
         }
     };

@@ -81,7 +81,7 @@ impl World {
         self.with(core, |shard, io| {
             let socket = io.reserve();
             let id = shard.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
-            shard.shared.clients[core].0.fetch_add(1, Ordering::Relaxed);
+            shard.shared.add_client(core);
             let mut client =
                 Client::new(id, socket, Ends { peer: None, local: None }, None, Session::internal(), shard.now_ms);
             // Something is being sent for ever, so its replies stay where the test finds them.
@@ -96,7 +96,7 @@ impl World {
         let (ours, theirs) = UnixStream::pair().expect("sockets");
         let peer = self.with(core, |shard, io| {
             let socket = io.attach(ours.into());
-            shard.shared.clients[core].0.fetch_add(1, Ordering::Relaxed);
+            shard.shared.add_client(core);
             let client =
                 Client::new(0, socket, Ends { peer: None, local: None }, None, Session::internal(), shard.now_ms);
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));

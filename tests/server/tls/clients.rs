@@ -3,6 +3,7 @@
 use super::*;
 use crate::common::server::exchange;
 use crate::common::{Rng, conn, free_port, info_field, info_number, ok};
+use crate::connection_moves::{run_pipelines, while_shuffling};
 
 #[test]
 fn large_values_and_slow_readers_are_served_by_both_drivers() {
@@ -167,4 +168,15 @@ fn https_follows_the_certificate_settings_of_the_node() {
     assert!(!crate::common::server::exchange(port, request).starts_with(b"HTTP"));
     server.conn().ok("CONFIG SET tls-auth-clients no");
     assert!(is_served(""));
+}
+
+#[test]
+fn connections_move_between_cores() {
+    let pki = Pki::new();
+    for (driver, version) in DRIVERS.into_iter().zip(VERSIONS) {
+        let server = pki.basalt(&["--io-driver", driver, "--enable-debug-command", "yes"]);
+        while_shuffling(&server, || {
+            run_pipelines(&mut pki.connect(server.port + 1, &format!("{ALICE} {version}")), "tls")
+        });
+    }
 }

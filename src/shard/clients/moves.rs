@@ -1,0 +1,301 @@
+//! Connections change their core while they are served. [`placement`] chooses which, and where to.
+//!
+//! A move pauses the client between two commands and stops its receive. Once every reply has left, the socket, the session and the unparsed input
+//! travel in one message. A move that takes longer than [`MOVE_PATIENCE`] is called off.
+//!
+//! Invariants
+//! - nothing refers to a client by its core and socket when it leaves: clients with such state stay ([`may_move`])
+//! - no client is between two cores while a [`hold_moves`] guard exists, so a question to all cores meets each client exactly once, and users do not
+//!   change under a client in transit
+//! - `maxclients` counts a client throughout
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use crate::base::random::random_u64;
+use crate::runtime::{Core, Detached, ExecutorId, SocketId};
+use crate::session::client::{About, Client, Connection, Input, Kept, PauseReason, Traffic};
+use crate::session::placement::{self, Candidate, CoreState, Placement};
+use crate::session::{Routing, Session};
+use crate::shard::limits::{MOVE_PATIENCE, MOVE_PATIENCE_TICKS, MOVE_REST_MS, TRANSIT_POLL, WEIGHED_A_ROUND};
+use crate::shard::{Message, Shard, ShardIo};
+use crate::slots::SlotMap;
+
+/// An upper estimate of what a request costs beside its command, mostly in the kernel. Loads are scaled down to the core's measured time.
+const REQUEST_OVERHEAD_US: f64 = 20.0;
+
+/// One core's part.
+#[derive(Default)]
+pub struct Moves {
+    /// One for each client with [`PauseReason::MOVING`].
+    departures: Vec<Departure>,
+    /// The slot map of the last round, and when it was first seen. Affinities from before are void.
+    slots: Option<SlotMap>,
+    slots_since_ms: u64,
+}
+
+impl Moves {
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        !self.departures.is_empty()
+    }
+}
+
+struct Departure {
+    socket: SocketId,
+    to: ExecutorId,
+    began: Instant,
+    ticks: u32,
+}
+
+/// A client between two cores.
+pub struct MovedClient {
+    connection: Detached,
+    input: Input,
+    id: u64,
+    about: About,
+    session: Session<String>,
+    traffic: Traffic,
+    routing: Routing,
+    placement: Placement,
+    wrote: bool,
+    tells_of_unsaved: bool,
+    _in_transit: Counted,
+}
+
+/// Keeps moves and questions about all clients apart. Each side raises its own count before it reads the other's.
+#[derive(Default)]
+pub struct Transit {
+    clients: Arc<AtomicUsize>,
+    holds: Arc<AtomicUsize>,
+}
+
+impl Transit {
+    fn enter(&self) -> Option<Counted> {
+        let is_open = || self.holds.load(Ordering::SeqCst) == 0;
+        is_open().then(|| Counted::new(&self.clients)).filter(|_| is_open())
+    }
+}
+
+/// Adds one to a count until it is dropped.
+pub struct Counted(Arc<AtomicUsize>);
+
+impl Counted {
+    fn new(count: &Arc<AtomicUsize>) -> Counted {
+        count.fetch_add(1, Ordering::SeqCst);
+        Counted(count.clone())
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// Waits for the clients in transit to arrive. No other leaves its core until the result is dropped.
+pub async fn hold_moves(core: &Rc<Core<Shard>>) -> Counted {
+    let shared = core.with(|shard, _| shard.shared.clone());
+    let hold = Counted::new(&shared.transit.holds);
+    while shared.transit.clients.load(Ordering::SeqCst) > 0 {
+        core.tasks.sleep(TRANSIT_POLL).await;
+    }
+    hold
+}
+
+impl Shard {
+    /// One round of placement. `busy` has the load of each active core.
+    pub fn balance_connections(&mut self, io: &mut ShardIo, busy: &[f64]) {
+        if self.moves.slots.as_ref() != Some(&self.slots) {
+            (self.moves.slots, self.moves.slots_since_ms) = (Some(self.slots.clone()), self.now_ms);
+        }
+        if self.id == 0 && busy.len() == 1 {
+            return;
+        }
+        let counts = self.shared.clients.iter().map(|count| count.0.load(Ordering::Relaxed));
+        let cores: Vec<_> =
+            busy.iter().zip(counts).map(|(&busy, connections)| CoreState { busy, connections }).collect();
+        let candidates = self.weigh_clients(io, cores.get(self.id));
+        for (socket, to) in placement::plan(self.id, &cores, candidates) {
+            self.begin_move(io, socket, to);
+        }
+    }
+
+    /// Sends every client that can move to another active core, chosen at random. For tests.
+    pub fn shuffle_connections(&mut self, io: &mut ShardIo) {
+        let others: Vec<_> = (0..self.shared.active_shards()).filter(|core| *core != self.id).collect();
+        if others.is_empty() {
+            return;
+        }
+        let movable = self.clients.iter().filter(|connection| may_begin(io, connection, self.now_ms));
+        for socket in movable.map(|connection| connection.client.socket).collect::<Vec<_>>() {
+            self.begin_move(io, socket, others[random_u64() as usize % others.len()]);
+        }
+    }
+
+    /// Estimates the load of the next [`WEIGHED_A_ROUND`] clients, and returns those that can move.
+    fn weigh_clients(&mut self, io: &mut ShardIo, own: Option<&CoreState>) -> Vec<Candidate<SocketId>> {
+        let now_ms = self.now_ms;
+        let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
+        for connection in self.clients.next_to_weigh(WEIGHED_A_ROUND) {
+            let client = &mut connection.client;
+            if client.placement.weighed_ms < self.moves.slots_since_ms {
+                client.placement.affinity.take();
+            }
+            let candidate = Candidate {
+                id: client.socket,
+                load: take_load(client, now_ms),
+                home: client.placement.affinity.get().home(),
+                is_settled: now_ms.abs_diff(client.placement.moved_ms) >= MOVE_REST_MS,
+            };
+            weighed += 1;
+            total += candidate.load;
+            if may_begin(io, connection, now_ms) {
+                candidates.push(candidate);
+            }
+        }
+        let measured = own.map_or(total, |own| own.busy * weighed as f64 / own.connections.max(weighed).max(1) as f64);
+        if total > measured {
+            candidates.iter_mut().for_each(|candidate| candidate.load *= measured / total);
+        }
+        candidates
+    }
+
+    fn begin_move(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId) {
+        let Some(Connection { client, .. }) = self.clients.get_mut(socket) else { return };
+        client.paused_by.add(PauseReason::MOVING);
+        client.placement.moved_ms = self.now_ms;
+        self.moves.departures.push(Departure { socket, to, began: Instant::now(), ticks: 0 });
+        io.stop_receiving(socket);
+        io.await_sent(socket);
+        io.tick_again();
+    }
+
+    /// Ends a tick, behind everything else that it posts: what a client has caused is on its way before the client is.
+    #[cold]
+    pub(super) fn tend_moves(&mut self, io: &mut ShardIo) {
+        let now = Instant::now();
+        let mut departures = std::mem::take(&mut self.moves.departures);
+        departures.retain_mut(|Departure { socket, to, began, ticks }| {
+            let Some(connection) = self.clients.get_mut(*socket) else { return false };
+            let is_possible = may_move(connection) && !self.stop;
+            if is_possible
+                && is_drained(io, &connection.client)
+                && let Some(in_transit) = self.shared.transit.enter()
+            {
+                self.depart(io, *socket, *to, in_transit);
+                return false;
+            }
+            *ticks += 1;
+            if is_possible && (now - *began < MOVE_PATIENCE || *ticks < MOVE_PATIENCE_TICKS) {
+                io.look_again();
+                return true;
+            }
+            connection.client.paused_by.remove(PauseReason::MOVING);
+            // Also if it waits for something else: its receive has to start again.
+            self.clients.schedule(*socket);
+            self.metrics.stats.counters.connection_moves_cancelled += 1;
+            false
+        });
+        self.moves.departures = departures;
+    }
+
+    fn depart(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId, in_transit: Counted) {
+        let Some(detached) = io.detach(socket) else { return self.close(io, socket) };
+        let Some(connection) = self.clients.remove(socket) else { return };
+        // Every field is named, so that a new one cannot be left behind unnoticed.
+        let Client {
+            id,
+            about,
+            session,
+            traffic,
+            routing,
+            placement,
+            wrote,
+            output,
+            socket: _,
+            block: _,
+            paused_by: _,
+            blocked: _,
+            monitor: _,
+            subscribed: _,
+            tracking: _,
+            tracks: _,
+            leaving: _,
+            leaves: _,
+        } = connection.client;
+        let moved = MovedClient {
+            connection: detached,
+            input: connection.input,
+            id,
+            about,
+            session: session.detach(),
+            traffic,
+            routing,
+            placement,
+            wrote,
+            tells_of_unsaved: output.tells_of_unsaved,
+            _in_transit: in_transit,
+        };
+        self.shared.move_client(self.id, to);
+        io.post(to, Message::MovedClient(Box::new(moved)));
+    }
+
+    pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
+        let MovedClient { id, about, traffic, routing, placement, wrote, .. } = moved;
+        // Closed, as is any client whose user is gone.
+        let Some(session) = moved.session.attach(&self.access.users) else { return self.shared.remove_client(self.id) };
+        let socket = io.attach(moved.connection);
+        let fresh = Client::new(id, socket, about.ends.clone(), None, session, self.now_ms);
+        let mut client = Client { about, traffic, routing, placement, wrote, ..fresh };
+        client.output.tells_of_unsaved = moved.tells_of_unsaved;
+        self.clients.insert(Box::new(Connection { input: moved.input, client }));
+        self.metrics.stats.counters.connections_moved_in += 1;
+        self.go_on(io, socket);
+    }
+}
+
+/// The part of a core's time that a client has asked for since the last call.
+fn take_load(client: &mut Client, now_ms: u64) -> f64 {
+    let placement = &mut client.placement;
+    let since_ms = std::mem::replace(&mut placement.weighed_ms, now_ms).max(client.about.connected_ms);
+    let before = std::mem::replace(&mut placement.weighed_commands, client.traffic.commands);
+    let overhead_us = client.traffic.commands.saturating_sub(before) as f64 * REQUEST_OVERHEAD_US;
+    (f64::from(placement.sampled_us.take()) + overhead_us) / (now_ms.saturating_sub(since_ms).max(1) as f64 * 1000.0)
+}
+
+fn may_begin(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
+    let client = &connection.client;
+    let reads_slowly = client.output.sending_bytes > 0
+        && client.paused_by.has(PauseReason::OUTPUT)
+        && u128::from(now_ms.saturating_sub(client.output.sent_ms)) > MOVE_PATIENCE.as_millis();
+    may_move(connection)
+        && !client.paused_by.has(PauseReason::MOVING)
+        && !reads_slowly
+        && !io.is_handshaking(client.socket)
+}
+
+/// Whether nothing ties a client to its core, apart from commands and replies that are under way.
+fn may_move(Connection { input, client }: &Connection) -> bool {
+    let is_in_transaction =
+        client.session.modes.any() || client.block.running.is_some() || !client.block.watched.is_empty();
+    let is_pushed_to = client.subscribed || client.monitor || client.tracking.is_some() || client.output.missed_changes;
+    let waits = client.blocked.is_some() || client.paused_by.has(PauseReason::PAUSE);
+    let ends = input.ended
+        || client.leaving
+        || client.leaves.is_some()
+        || client.output.overflowed
+        || client.paused_by.has(PauseReason::ENDING);
+    !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
+}
+
+/// Whether nothing of a client is under way, between cores or in the kernel.
+fn is_drained(io: &mut ShardIo, client: &Client) -> bool {
+    client.paused_by == PauseReason::MOVING
+        && client.output.replies.is_empty()
+        && client.output.kept == Kept::Nowhere
+        && client.output_bytes() == 0
+        && io.can_detach(client.socket)
+}
