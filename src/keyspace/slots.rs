@@ -40,6 +40,14 @@ impl Keyspace {
         self.slots = slots;
     }
 
+    /// A quick upper bound of the keys that would leave if this core had those slots; any number above `enough` stands for more.
+    pub fn most_keys_outside(&self, kept: &Range<u16>, enough: usize) -> usize {
+        let own = &self.slots;
+        let outside = [own.start..kept.start.clamp(own.start, own.end), kept.end.clamp(own.start, own.end)..own.end];
+        let tables = self.tables.iter().filter(|table| table.len() > 0);
+        tables.flat_map(|table| outside.iter().map(|slots| table.most_keys_in(slots, enough))).sum()
+    }
+
     /// Takes some `budget` keys of these slots out. None when there are no more.
     pub fn take_slots(&mut self, slots: &Range<u16>, budget: usize) -> Moving {
         let hasher = &self.hasher;

@@ -495,6 +495,18 @@ impl Table {
         taken
     }
 
+    /// The keys of these slots, and those that share a segment with them. Counting stops above `enough`.
+    pub fn most_keys_in(&self, slots: &Range<u16>, enough: usize) -> usize {
+        let (first, last) = positions(slots);
+        let (mut at, mut count) = (self.enter(first).filter(|_| !slots.is_empty()), 0);
+        while let Some(position) = at.filter(|position| *position <= last && count <= enough) {
+            let (number, end) = self.segment_at(position);
+            count += self.segment(number).len();
+            at = self.behind(end);
+        }
+        count
+    }
+
     /// The shard has other slots from now on. Nothing is in those that go.
     pub fn set_slots(&mut self, slots: &Range<u16>) {
         let (first, last) = positions(slots);

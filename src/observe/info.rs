@@ -31,8 +31,19 @@ pub struct NodeInfo {
     pub databases: Vec<DbInfo>,
     /// By core number.
     pub shards: Vec<ShardInfo>,
+    pub active_shards: usize,
+    pub balance: BalanceInfo,
     /// The section of a Sentinel; of a node `None`.
     pub sentinel: Option<String>,
+}
+
+/// How slots have followed the load and the configuration.
+#[derive(Clone, Debug, Default)]
+pub struct BalanceInfo {
+    pub changes: u64,
+    pub put_off: u64,
+    /// The last of either, with its reason.
+    pub last: String,
 }
 
 #[derive(Clone, Debug, Default)]

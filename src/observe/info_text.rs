@@ -401,6 +401,12 @@ fn keyspace(text: &mut String, node: &NodeInfo) {
 
 fn shards(text: &mut String, node: &NodeInfo) {
     text.push_str("# Shards\r\n");
+    lines!(text,
+        "active_shards": "{}", node.active_shards;
+        "rebalances": "{}", node.balance.changes;
+        "rebalances_put_off": "{}", node.balance.put_off;
+        "last_rebalance": "{}", node.balance.last.replace([',', '=', ':'], ";");
+    );
     for (index, shard) in node.shards.iter().enumerate() {
         let counters = &shard.counters;
         let _ = write!(

@@ -12,6 +12,7 @@
 //! goes through [`fanout`].
 
 mod access;
+mod balancing;
 mod call;
 mod clients;
 pub mod cluster;
@@ -99,6 +100,7 @@ pub struct Shard {
     /// Who waits for a [`Message::Answer`].
     questions: Slab<task::Sender<Box<dyn Any + Send>>>,
     slot_moves: slot_moves::SlotMoves,
+    balancing: balancing::Balancing,
     /// Who changes the configuration; only the first shard is asked.
     configuring: configuration::Turns,
 }
@@ -109,6 +111,9 @@ pub fn start(core: &Rc<Core<Shard>>) {
     data::upkeep::start(core);
     if core.with(|shard, _| shard.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
+        if core.with(|shard, _| shard.shared.shards()) > 1 {
+            core.tasks.spawn(balancing::follow_load(core.clone()));
+        }
     }
 }
 
@@ -176,6 +181,7 @@ impl Shard {
             batches: remote::Batches::new(shared.shards()),
             questions: Slab::new(),
             slot_moves: Default::default(),
+            balancing: Default::default(),
             configuring: Default::default(),
             slots,
             shared,

@@ -7,7 +7,7 @@
 //! - no command sees half of a move; none is lost, runs twice or overtakes another one of its client
 //! - who watches, tracks or waits for a key goes on doing so; a time to live stays what it is
 //! - many keys move in several steps ([`KEYS_A_STEP`]), between which clients have as much time as the last one has taken
-//! - what does not come to its end in time ([`PATIENCE`]), a snapshot, and a data set that is being loaded end the move: commands go on, and the slots that
+//! - what does not come to its end in time ([`Need`]), a snapshot, and a data set that is being loaded end the move: commands go on, and the slots that
 //!   have not moved yet stay where they are
 //!
 //! One move at a time; whoever asks for another one is refused.
@@ -33,18 +33,36 @@ use crate::transaction::checkout::for_each_claim;
 use crate::transaction::waiters::{MovedQueue, Waiter};
 use crate::transaction::watch::{MovedVersions, Watched};
 
-/// Keys of each border between two cores that move at once: some milliseconds of standing still. All keys of one slot move together.
+/// Keys that leave one core at once: a few milliseconds of standing still. All keys of one slot move together, even if they are more.
 const KEYS_A_STEP: usize = 16 * 1024;
+/// A slot with more keys stays where it is, unless the move is required.
+const KEYS_A_SLOT: usize = 4 * KEYS_A_STEP;
 /// Keys in one message.
 const KEYS_A_MESSAGE: usize = 2048;
 
-/// How long commands are held back for what is under way.
-const PATIENCE: Duration = Duration::from_millis(100);
-/// How often it is looked whether that has ended.
+/// How often it is looked at least whether what is under way has ended. Where ticks are long, so is each look.
+const LEAST_LOOKS: usize = 3;
+/// The pause between two looks.
 const LOOK_AGAIN: Duration = Duration::from_micros(100);
 
 const MOVING: Error = Error::text("ERR slots are changing their core already");
 const ENDING: Error = Error::text("ERR server is shutting down");
+const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
+
+/// How much a move may delay clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// An operator has asked for it.
+    Required,
+    Optional,
+}
+
+impl Need {
+    /// How long commands are held back for what is under way.
+    fn patience(self) -> Duration {
+        Duration::from_millis(if self == Need::Required { 100 } else { 8 })
+    }
+}
 
 /// What keeps slots from moving; the greater, the longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,7 +122,7 @@ impl SlotMoves {
 }
 
 /// Gives the cores other slots. They have what `target` says when this has ended well.
-pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap) -> Result<(), Error> {
+pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) -> Result<(), Error> {
     let flag = |to: bool| core.with(|shard, _| shard.shared.moves_slots.swap(to, Ordering::AcqRel));
     if flag(true) {
         return Err(MOVING);
@@ -112,10 +130,14 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap) -> Result<(), 
     let started = Instant::now();
     let (mut steps, mut outcome) = (0, Ok(()));
     while outcome.is_ok()
-        && let Some(next) = next_step(core, target).await
+        && let Some((next, keys)) = next_step(core, target).await
     {
         let step_began = Instant::now();
-        outcome = take_step(core, next).await;
+        outcome = if need == Need::Optional && keys > KEYS_A_SLOT {
+            Err(LARGE_SLOT)
+        } else {
+            take_step(core, next, need).await
+        };
         steps += usize::from(outcome.is_ok());
         core.tasks.sleep(step_began.elapsed()).await;
     }
@@ -130,25 +152,37 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap) -> Result<(), 
     outcome
 }
 
-/// The next map on the way, by how many keys the fullest core has in a slot. `None` at the end of the way.
-async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> {
+/// The next map on the way, and about the most keys that one core gives up for it. `None` at the end of the way.
+async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<(SlotMap, usize)> {
     let now = core.with(|shard, _| shard.slots.clone());
     if now == *target {
         return None;
     }
     let a_slot = |shard: &mut Shard, _: &mut ShardIo| shard.key_count() / shard.data.keyspace.slots().len().max(1);
     let most_keys = on_all(core, a_slot).await.into_iter().max().unwrap_or(0);
-    let slots = (KEYS_A_STEP / (most_keys + 1)).clamp(1, SLOTS.into());
-    Some(now.towards(target, slots as u16))
+    // The guess by the average leaves some room; hash tags can make it far too large.
+    let mut slots = (KEYS_A_STEP * 3 / 4 / (most_keys + 1)).clamp(1, SLOTS.into()) as u16;
+    loop {
+        let next = now.towards(target, slots);
+        let map = next.clone();
+        let leaving = move |shard: &mut Shard, _: &mut ShardIo| {
+            shard.data.keyspace.most_keys_outside(&map.slots_of(shard.id), KEYS_A_SLOT)
+        };
+        let keys = on_all(core, leaving).await.into_iter().max().unwrap_or(0);
+        if keys <= KEYS_A_STEP || slots == 1 {
+            return Some((next, keys));
+        }
+        slots /= 2;
+    }
 }
 
 /// Lets everything come to its end, and the slots move.
-async fn take_step(core: &Rc<Core<Shard>>, next: SlotMap) -> Result<(), Error> {
+async fn take_step(core: &Rc<Core<Shard>>, next: SlotMap, need: Need) -> Result<(), Error> {
     // What takes long anyway holds nobody up.
     let early = find_hindrance(core, &next, None).await.filter(|found| *found > Hindrance::Commands);
     let lock = match early {
         Some(hindrance) => Err(hindrance.error()),
-        None => stand_still(core, &next).await,
+        None => stand_still(core, &next, need).await,
     };
     if let Ok(lock) = lock {
         move_keys(core, &next).await;
@@ -163,10 +197,11 @@ async fn take_step(core: &Rc<Core<Shard>>, next: SlotMap) -> Result<(), Error> {
 }
 
 /// Waits until nothing is under way, with new commands held back, and locks all keys; the transaction to be ended then.
-async fn stand_still(core: &Rc<Core<Shard>>, next: &SlotMap) -> Result<usize, Error> {
+async fn stand_still(core: &Rc<Core<Shard>>, next: &SlotMap, need: Need) -> Result<usize, Error> {
     on_all(core, |shard, _| shard.enter_phase(Phase::Draining)).await;
-    let until = Instant::now() + PATIENCE;
+    let (until, mut looks) = (Instant::now() + need.patience(), 0);
     loop {
+        looks += 1;
         // Without locks first: who had to wait for them behind this would be one more who is under way.
         let mut hindrance = find_hindrance(core, next, None).await;
         if hindrance.is_none() {
@@ -181,7 +216,7 @@ async fn stand_still(core: &Rc<Core<Shard>>, next: &SlotMap) -> Result<usize, Er
             core.with(|shard, io| shard.end_transaction(io, lock));
         }
         match hindrance {
-            Some(hindrance) if hindrance > Hindrance::Commands || Instant::now() >= until => {
+            Some(hindrance) if hindrance > Hindrance::Commands || looks >= LEAST_LOOKS && Instant::now() >= until => {
                 return Err(hindrance.error());
             }
             Some(_) | None => core.tasks.sleep(LOOK_AGAIN).await,

@@ -5,6 +5,7 @@ mod common;
 
 mod acl;
 mod admin;
+mod balancing;
 mod churn;
 mod client_tools;
 mod configuration;

@@ -17,7 +17,7 @@ use crate::resp::{Out, Proto};
 use crate::shard::Shard;
 use crate::shard::control::{ClusterControl, Control};
 use crate::shard::fanout::{Call, SHUTTING_DOWN, ask, ask_replication, written};
-use crate::shard::slot_moves::move_slots;
+use crate::shard::slot_moves::{Need, move_slots};
 use crate::shard::transactions::multi::NOT_IN_BLOCK;
 use crate::slots::{self, SlotMap};
 use crate::transaction::locks::{Claims, Mode};
@@ -172,7 +172,7 @@ async fn core_slots(call: &Call) -> Result<Out, Error> {
         let counts = args.iter_from(2).map(|count| u16::try_from(int(count)?).map_err(|_| NOT_ALL_SLOTS));
         let target = SlotMap::with_counts(&counts.collect::<Result<Vec<u16>, Error>>()?);
         let target = target.filter(|target| target.cores() == call.shards()).ok_or(NOT_ALL_SLOTS)?;
-        move_slots(&call.core, &target).await?;
+        move_slots(&call.core, &target, Need::Required).await?;
     }
     let counts = call.here(|shard, _| shard.slot_counts());
     written(call.proto, |out| {

@@ -9,6 +9,7 @@ use crate::commands::Error;
 use crate::commands::identity::Mode;
 use crate::commands::lookup::CommandId;
 use crate::config::Config;
+use crate::observe::info::BalanceInfo;
 use crate::observe::info::{
     self, ClientsInfo, CpuInfo, DbInfo, Listener, NodeInfo, PersistenceInfo, ReplicationInfo, Sections, ServerInfo,
     ShardInfo, SnapshotInfo, StatGauges,
@@ -32,6 +33,7 @@ struct Report {
     locks: usize,
     watched_keys: usize,
     cpu_us: u64,
+    balance: BalanceInfo,
     clients: usize,
     watching: usize,
     blocked: usize,
@@ -122,6 +124,7 @@ impl Shard {
             locks: self.transactions.locks().len(),
             watched_keys: self.transactions.watches().len(),
             cpu_us: sys::thread_cpu_time().map_or(0, |time| time.as_micros() as u64),
+            balance: self.balancing.info.clone(),
             clients: 0,
             watching: 0,
             blocked: self.transactions.blocked().len(),
@@ -225,6 +228,8 @@ impl Shard {
             command_names: self.command_names(),
             latency_percentiles: config.latency_tracking_info_percentiles.clone(),
             databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
+            active_shards: self.shared.active_shards(),
+            balance: reports.first().map(|report| report.balance.clone()).unwrap_or_default(),
             shards: reports.iter().map(shard_info).collect(),
             sentinel: None,
             stats,

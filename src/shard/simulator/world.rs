@@ -21,7 +21,7 @@ use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
-use crate::shard::slot_moves::move_slots;
+use crate::shard::slot_moves::{Need, move_slots};
 use crate::shard::{Message, Shard, ShardIo, Shared, introduce};
 use crate::slots::{SLOTS, SlotMap};
 
@@ -255,7 +255,7 @@ impl World {
             starts.zip(ends.iter().copied().chain([SLOTS])).map(|(start, end)| end - start).collect();
         let target = SlotMap::with_counts(&counts).expect("all slots");
         let core = self.cores[self.any_core(dice)].clone();
-        core.clone().tasks.spawn(async move { drop(move_slots(&core, &target).await) });
+        core.clone().tasks.spawn(async move { drop(move_slots(&core, &target, Need::Required).await) });
     }
 
     pub fn expire(&self, core: usize) {

@@ -1,0 +1,199 @@
+//! Cores follow the load: a task of the first shard measures the cores, asks the [`Balancer`], and has slots and connections moved.
+//!
+//! Invariants
+//! - no measurement covers a move of slots
+//! - a core that this task has left with slots counts as active, also after a move that has ended halfway
+//! - what the configuration demands is tried until it holds; what the load suggests is the balancer's to suggest again
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tracing::info;
+
+use super::fanout::{ask, on_all};
+use super::slot_moves::{Need, move_slots};
+use super::{Shard, Shared};
+use crate::balance::{Balancer, CoreLoad, Decision, Sample};
+use crate::base::random::random_u64;
+use crate::base::sys;
+use crate::config::Balance;
+use crate::observe::info::BalanceInfo;
+use crate::runtime::Core;
+use crate::slots::{SLOTS, SlotMap};
+
+const ROUND: Duration = Duration::from_millis(100);
+/// After a move that the configuration demands has failed. Each try may hold clients up.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// A core's part.
+#[derive(Default)]
+pub struct Balancing {
+    /// The scheduler's figures of this thread, opened by the first measurement. Not every kernel has them.
+    schedstat: Option<Option<File>>,
+    last: Reading,
+    /// Kept by the first shard.
+    pub info: BalanceInfo,
+}
+
+/// Counters since the start.
+#[derive(Default)]
+struct Reading {
+    uptime: Duration,
+    ran: Duration,
+    waited: Duration,
+    commands: u64,
+    hops: u64,
+}
+
+impl Shard {
+    /// What this core has done since the last call.
+    fn measure_load(&mut self) -> CoreLoad {
+        let schedstat = self.balancing.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
+        let counters = &self.metrics.stats.counters;
+        let now = Reading {
+            uptime: self.shared.started.elapsed(),
+            ran: sys::thread_cpu_time().unwrap_or_default(),
+            waited: schedstat.as_ref().and_then(time_in_run_queue).unwrap_or_default(),
+            commands: counters.commands_processed,
+            hops: counters.remote_commands_sent,
+        };
+        let (last, now) = (std::mem::replace(&mut self.balancing.last, now), &self.balancing.last);
+        let elapsed = (now.uptime - last.uptime).max(Duration::from_micros(1));
+        // CONFIG RESETSTAT sets counters back.
+        let since = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now);
+        CoreLoad {
+            busy: now.ran.saturating_sub(last.ran).div_duration_f64(elapsed),
+            waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed),
+            commands: since(now.commands, last.commands),
+            hops: since(now.hops, last.hops),
+            connections: self.shared.clients[self.id].0.load(Ordering::Relaxed),
+        }
+    }
+}
+
+fn time_in_run_queue(schedstat: &File) -> Option<Duration> {
+    let mut text = [0; 64];
+    let len = schedstat.read_at(&mut text, 0).ok()?;
+    str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+}
+
+struct Driver {
+    core: Rc<Core<Shard>>,
+    shared: Arc<Shared>,
+    balancer: Balancer,
+    /// When the cores were measured, unless anything has changed since.
+    measured: Option<Instant>,
+    /// A move that the configuration demands has ended halfway.
+    is_unfinished: bool,
+}
+
+/// Runs as long as the node does.
+pub async fn follow_load(core: Rc<Core<Shard>>) {
+    let shared = core.with(|shard, _| shard.shared.clone());
+    let mut driver = Driver { core, shared, balancer: Balancer::default(), measured: None, is_unfinished: false };
+    loop {
+        driver.core.tasks.sleep(if driver.is_unfinished { RETRY } else { ROUND }).await;
+        driver.round().await;
+    }
+}
+
+impl Driver {
+    async fn round(&mut self) {
+        let (config, is_loading) = self.core.with(|shard, _| (shard.config.clone(), shard.data.is_loading()));
+        let (allowed, active) = (config.active_shards(self.shared.shards()), self.shared.active_shards());
+        let measured = self.measured.take();
+        if is_loading {
+            return;
+        }
+        if self.is_unfinished || !allowed.contains(&active) {
+            let active = active.clamp(*allowed.start(), *allowed.end());
+            let slots = SlotMap::even_over(active, self.shared.shards());
+            let decision = Decision { active, slots, reason: "the configuration has changed".into() };
+            self.is_unfinished = !self.carry_out(decision, Need::Required).await;
+            self.balancer = Balancer::default();
+            return;
+        }
+        match config.balance() {
+            Balance::No => self.move_connections(active, vec![0.0; active]).await,
+            Balance::Shuffle => self.shuffle().await,
+            Balance::Yes => {
+                let Some(sample) = self.sample(measured).await else { return };
+                let slots = self.core.with(|shard, _| shard.slots.clone());
+                let mut busy: Vec<f64> = sample.cores.iter().map(|core| core.busy).collect();
+                if let Some(decision) = self.balancer.decide(&sample, &slots, allowed) {
+                    let has_moved = self.carry_out(decision, Need::Optional).await;
+                    self.balancer.moved(self.now_ms(), has_moved);
+                    busy.resize(self.shared.active_shards(), 0.0);
+                    self.sample(None).await;
+                }
+                self.move_connections(0, busy).await;
+            }
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.shared.started.elapsed().as_millis() as u64
+    }
+
+    /// Measures the active cores. Without the time of the measurement before, that only begins the next one.
+    async fn sample(&mut self, since: Option<Instant>) -> Option<Sample> {
+        let measure = |id| ask(&self.core, id, |shard, _| (shard.measure_load(), shard.take_heat(), shard.key_count()));
+        let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
+        let now = *self.measured.insert(Instant::now());
+        let (mut cores, mut heat, mut keys) = (Vec::new(), Vec::new(), 0);
+        for answer in answers {
+            let (load, slots, count) = answer.await?;
+            cores.push(load);
+            heat.extend(slots);
+            keys += count;
+        }
+        Some(Sample { now_ms: self.now_ms(), elapsed_ms: (now - since?).as_millis() as u64, cores, heat, keys })
+    }
+
+    /// Whether all slots have moved.
+    async fn carry_out(&self, Decision { active, slots, reason }: Decision, need: Need) -> bool {
+        let before = self.shared.active_shards();
+        let outcome = move_slots(&self.core, &slots, need).await;
+        let text = match &outcome {
+            Ok(()) => format!("{before} to {active} active shards: {reason}"),
+            Err(error) => {
+                format!("{before} to {active} active shards put off: {}", String::from_utf8_lossy(error.message()))
+            }
+        };
+        self.core.with(|shard, _| {
+            let with_slots = shard.slots.core_of(SLOTS - 1) + 1;
+            self.shared.active.store(if outcome.is_ok() { active } else { before.max(with_slots) }, Ordering::Relaxed);
+            let info = &mut shard.balancing.info;
+            *if outcome.is_ok() { &mut info.changes } else { &mut info.put_off } += 1;
+            if outcome.is_ok() || text != info.last {
+                info!("Rebalancing from {text}");
+            }
+            info.last = text;
+        });
+        outcome.is_ok()
+    }
+
+    /// Lets the cores from `first` on give connections away.
+    async fn move_connections(&self, first: usize, busy: Vec<f64>) {
+        let busy: Arc<[f64]> = busy.into();
+        let has_clients = |id: &usize| self.shared.clients[*id].0.load(Ordering::Relaxed) > 0;
+        let tell = |id| {
+            let busy = busy.clone();
+            ask(&self.core, id, move |shard, io| shard.balance_connections(io, &busy))
+        };
+        for told in (first..self.shared.shards()).filter(has_clients).map(tell).collect::<Vec<_>>() {
+            told.await;
+        }
+    }
+
+    async fn shuffle(&self) {
+        let active = self.shared.active_shards();
+        let slots = SlotMap::even_over(1 + random_u64() as usize % active, self.shared.shards());
+        self.carry_out(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
+        on_all(&self.core, |shard, io| shard.shuffle_connections(io)).await;
+    }
+}
