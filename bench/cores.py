@@ -1,0 +1,137 @@
+#!/usr/bin/env python3
+"""Cores that follow the load, beside fixed numbers of them. Load comes from redis-benchmark.
+
+    bench/cores.py target/release/basalt loads|moves|hot|steady [--shards 2] [--rounds 3]
+"""
+import argparse
+import contextlib
+import random
+import resource
+import socket
+import subprocess
+import time
+from statistics import median
+
+PORT = 7390
+GET = "-r 100000 get key:__rand_int__"
+# A command that costs the server far more than the client, so that a second core can help on a small machine too.
+HEAVY = "-r 64 bitcount big:__rand_int__"
+
+
+class Node:
+    def __init__(self, process):
+        self.process, self.stream = process, None
+        while not self.stream:
+            assert process.poll() is None, "the node has ended"
+            with contextlib.suppress(ConnectionRefusedError):
+                self.stream = socket.create_connection(("127.0.0.1", PORT)).makefile("rwb")
+
+    def ask(self, line):
+        self.stream.write(line.encode() + b"\r\n")
+        self.stream.flush()
+        head = self.stream.readline()
+        assert head[:1] in (b"+", b":", b"$"), head
+        return self.stream.read(int(head[1:]) + 2).decode() if head[:1] == b"$" and head[1:2] != b"-" else head
+
+    def info(self, field):
+        return int(self.ask("info stats shards").split(f"\n{field}:")[1].split()[0])
+
+    def throughput(self, seconds):
+        """Thousand requests a second, and microseconds of processor time for each."""
+        process_clock = ~self.process.pid << 3 | 2
+        read = lambda: (self.info("total_commands_processed"), time.clock_gettime(process_clock), time.monotonic())
+        before = read()
+        time.sleep(seconds)
+        requests, cpu, elapsed = (now - then for now, then in zip(read(), before))
+        return requests / elapsed / 1000, cpu / requests * 1e6
+
+    def latencies(self, seconds):
+        """Of a light client, in milliseconds, sorted."""
+        times, until = [], time.monotonic() + seconds
+        while (began := time.monotonic()) < until:
+            self.ask(f"get key:{random.randrange(100000):012}")
+            times.append((time.monotonic() - began) * 1000)
+            time.sleep(0.001)
+        return sorted(times)
+
+
+@contextlib.contextmanager
+def running(words):
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@contextlib.contextmanager
+def start(options):
+    with running([args.binary, "--save", "", *f"--port {PORT} --enable-debug-command yes {options}".split()]) as process:
+        node = Node(process)
+        node.ask("""eval "for n = 0, 99999 do redis.call('set', ('key:%012d'):format(n), ('x'):rep(64)) end" 0""")
+        for n in range(64):
+            node.ask(f"setrange big:{n:012} 200000 x")
+        yield node
+
+
+def load(options):
+    return running(f"redis-benchmark -p {PORT} -q -n 2000000000 {options}".split())
+
+
+def compare(title, form, measure):
+    """Medians of what `measure` returns, for each way to run the node, in interleaved rounds."""
+    ways = {f"{n} fixed": f"--shards {n} --shards-balance no" for n in (1, args.shards)} | {"following": f"--shards {args.shards}"}
+    results = {name: [] for name in ways}
+    for _ in range(args.rounds):
+        for name, options in ways.items():
+            with start(options) as node:
+                results[name].append(measure(node, 2 if name == "following" else 0.5))
+    print(title, *(f"{name}: " + form.format(*map(median, zip(*rounds))) for name, rounds in results.items()), sep=" | ", flush=True)
+
+
+def loads():
+    for clients, pipeline, command in (1, 1, GET), (50, 1, GET), (2000, 1, GET), (50, 16, GET), (50, 100, GET), (2000, 100, GET), (50, 16, HEAVY):
+        def measure(node, settle_s):
+            with load(f"-c {clients} -P {pipeline} {command}"):
+                time.sleep(settle_s)
+                return *node.throughput(1), node.info("active_shards")
+        compare(f"{command.split()[2]}, {clients} clients, pipeline {pipeline}", "{:.0f}k/s, {:.2f} us on {}", measure)
+
+
+def hot():
+    for title, options in ("a hot key", "-c 20 -P 4 bitcount big:000000000001"), ("a heavy connection", f"-c 1 -P 100 {HEAVY}"):
+        def measure(node, settle_s):
+            alone = node.latencies(0.2)
+            with load(options):
+                node.latencies(settle_s * 1.5)
+                times = node.latencies(1)
+            return median(alone), median(times), times[len(times) * 99 // 100]
+        compare(f"others beside {title}", "p50 {:.2f} to {:.2f}, p99 {:.2f} ms", measure)
+
+
+def moves():
+    with start(f"--shards {args.shards} --shards-active 1") as node:
+        node.ask("debug populate 900000")
+        with load(f"-c 50 {GET}"):
+            print(f"a million keys, 50 clients; slowest reply at rest: {node.latencies(2)[-1]:.1f} ms")
+            for active in [args.shards, 1] * args.rounds:
+                node.ask(f"config set shards-active {active}")
+                print(f"slowest reply {node.latencies(1)[-1]:.1f} ms on the way to {node.info('active_shards')} shards")
+
+
+def steady():
+    with start(f"--shards {args.shards}") as node, load(f"-c 50 -P 16 {GET}"):
+        for minute in range(1, 11):
+            rate, _ = node.throughput(60)
+            print(f"minute {minute}: {rate:.0f}k/s on {node.info('active_shards')}, {node.info('rebalances')} changes so far", flush=True)
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (loads, moves, hot, steady)}
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("binary")
+parser.add_argument("scenario", choices=SCENARIOS)
+parser.add_argument("--shards", type=int, default=2)
+parser.add_argument("--rounds", type=int, default=3)
+args = parser.parse_args()
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+SCENARIOS[args.scenario]()
