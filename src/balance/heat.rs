@@ -34,7 +34,9 @@ pub struct Heat {
 
 impl Heat {
     pub fn add(&mut self, sample: &Sample) {
-        for &(slot, micros) in sample.heat.iter().take(BATCH_LIMIT - self.batch.len()) {
+        // Thinned out evenly: the sample lists one core's clients after another's.
+        let stride = 1 + sample.heat.len() / (2 * BATCH_PER_CORE * sample.cores.len()).min(BATCH_LIMIT / 4);
+        for &(slot, micros) in sample.heat.iter().step_by(stride).take(BATCH_LIMIT - self.batch.len()) {
             self.batch.push((slot, micros));
             self.batch_micros += u64::from(micros);
         }

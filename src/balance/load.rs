@@ -41,6 +41,11 @@ impl Load {
             && ratio(self.connections, other.connections) < 2.0
     }
 
+    /// More requests of about the same cost.
+    pub fn is_more_of(&self, other: &Load) -> bool {
+        self.rate > other.rate && ratio(self.rate * other.busy, other.rate * self.busy) < 2.0
+    }
+
     fn add(&mut self, sample: &Sample) {
         let per_second = 1000.0 / sample.elapsed_ms as f64;
         let mut new = Load::default();

@@ -12,6 +12,10 @@
 
 mod heat;
 mod load;
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod simulator;
 
 use std::ops::RangeInclusive;
 
@@ -32,6 +36,11 @@ const WORTHWHILE: f64 = 1.06;
 /// The shortest observation before a trial, and the longest trial.
 const OBSERVE_MS: u64 = 400;
 const TRIAL_MS: u64 = 3_000;
+/// How long a trial of more cores waits for the next burst.
+const PAUSE_MS: u64 = 1_500;
+/// Standard errors from which a result ends a trial early, and from which it needs no second look.
+const CLEAR: f64 = 2.5;
+const CERTAIN: f64 = 4.0;
 /// How long the result of a trial holds for an unchanged load. Each repetition multiplies it by [`BACKOFF_FACTOR`].
 const BACKOFF_MS: RangeInclusive<u64> = 60_000..=3_600_000;
 const BACKOFF_FACTOR: u64 = 10;
@@ -89,6 +98,19 @@ pub struct Decision {
 struct Trial {
     from: usize,
     before: Load,
+    /// When the load was last seen.
+    seen_ms: u64,
+}
+
+impl Trial {
+    /// A pause between two bursts says nothing about the cores that were added for them.
+    fn waits_out(&mut self, sample: &Sample) -> bool {
+        let is_pause = sample.cores.iter().map(|core| core.busy + core.waited).sum::<f64>() < self.before.busy / 3.0;
+        if !is_pause {
+            self.seen_ms = sample.now_ms;
+        }
+        is_pause && sample.cores.len() > self.from && sample.now_ms < self.seen_ms + PAUSE_MS
+    }
 }
 
 /// A bound on the useful number of cores, learned from a trial.
@@ -109,6 +131,7 @@ impl Bound {
     fn learn(&mut self, cores: usize, load: Load, now_ms: u64, least_ms: u64) {
         let grown = match (self.load.resembles(&load), now_ms < self.until_ms) {
             (false, _) => 0,
+            (true, true) if least_ms < *BACKOFF_MS.start() => 0,
             (true, true) => self.backoff_ms,
             (true, false) => self.backoff_ms * BACKOFF_FACTOR,
         };
@@ -146,6 +169,11 @@ impl Balancer {
         let least = (*allowed.start()).clamp(1, most);
         self.trial.take_if(|trial| !allowed.contains(&trial.from) || !allowed.contains(&active));
         self.heat.add(sample);
+        if let Some(trial) = &mut self.trial
+            && trial.waits_out(sample)
+        {
+            return None;
+        }
         self.window.add(sample);
         let load = self.window.load();
 
@@ -186,8 +214,14 @@ impl Balancer {
         }
         let more = self.more(&load, active, now_ms).min(most);
         let target = if more > active { more } else { self.fewer(&load, active, now_ms).max(least) };
-        // The last trials of the ration are kept for growing: too few cores hurt more than too many.
-        let ration = if target > active { TRIAL_BURST } else { TRIAL_BURST - 4 };
+        // The last trials of the ration are kept for idleness and, above all, for saturation.
+        let ration = if target > active {
+            TRIAL_BURST
+        } else if load.busiest < WARM {
+            TRIAL_BURST * 7 / 8
+        } else {
+            TRIAL_BURST * 5 / 8
+        };
         if target == active
             || load.age_ms < OBSERVE_MS.max(PATIENCE * move_ms(sample.keys, active.abs_diff(target)))
             || self.refilled_ms >= now_ms + ration * TRIAL_REFILL_MS
@@ -195,7 +229,7 @@ impl Balancer {
             return None;
         }
         self.refilled_ms = self.refilled_ms.max(now_ms) + TRIAL_REFILL_MS;
-        self.trial = Some(Trial { from: active, before: load });
+        self.trial = Some(Trial { from: active, before: load, seen_ms: now_ms });
         Some((
             target,
             format!("{} ({load})", if target > active { "more cores may help" } else { "fewer cores may do" }),
@@ -218,26 +252,30 @@ impl Balancer {
         let target = match self.at_least.get(load, now_ms) {
             // Bisects, until the step is too small to be measured.
             Some(least) => (least * active).isqrt().min(by_time.max(least)),
+            None if now_ms < self.at_least.until_ms && load.is_more_of(&self.at_least.load) => active,
             None if self.at_least.load.resembles(load) => by_time.min(active * 3 / 4),
             None => by_time.min(active / 2),
         };
-        if load.age_ms >= self.hold_ms && target * 6 <= active * 5 { target } else { active }
+        // A small step has a small effect, which only a long observation can show.
+        let observe_ms = if target < by_time && target * 3 > active * 2 { TRIAL_MS } else { 0 };
+        if load.age_ms >= self.hold_ms.max(observe_ms) && target * 6 <= active * 5 { target } else { active }
     }
 
     /// Ends the trial as soon as its result stands out from the noise. Returns the way back if it has failed.
-    fn judge(&mut self, Trial { from, before }: Trial, after: Load, sample: &Sample) -> Option<(usize, String)> {
+    fn judge(&mut self, Trial { from, before, .. }: Trial, after: Load, sample: &Sample) -> Option<(usize, String)> {
         let (active, now_ms) = (sample.cores.len(), sample.now_ms);
         let grew = active > from;
         let (few, many) = if grew { (before, after) } else { (after, before) };
         let gain = many.rate.max(1.0) / few.rate.max(1.0);
         let few_suffice = few.busiest + few.waited / (active.min(from) as f64) < COMFORTABLE;
-        let is_clear = few_suffice || (gain / WORTHWHILE).ln().abs() > 2.0 * few.error.hypot(many.error);
+        let certainty = (gain / WORTHWHILE).ln().abs() / few.error.hypot(many.error);
+        let is_clear = few_suffice || certainty > CLEAR;
         // Measuring much longer than before the change adds no certainty.
         if self.window.total_ms() < if is_clear { OBSERVE_MS } else { TRIAL_MS.min(2 * before.age_ms) } {
             return None;
         }
         self.trial = None;
-        let backoff_ms = if is_clear { *BACKOFF_MS.start() } else { DOUBT_MS }
+        let backoff_ms = if certainty > CERTAIN || before.age_ms >= TRIAL_MS { *BACKOFF_MS.start() } else { DOUBT_MS }
             + BACKOFF_FACTOR * PATIENCE * move_ms(sample.keys, active.abs_diff(from));
         let many_win = gain >= WORTHWHILE && !few_suffice;
         if many_win {
@@ -248,7 +286,8 @@ impl Balancer {
                 let lull_ms = now_ms.saturating_sub(released_ms);
                 self.hold_ms = if lull_ms < REGRET_MS { (2 * (self.hold_ms + lull_ms)).min(REGRET_MS) } else { 0 };
             }
-        } else if few_suffice {
+        } else if few_suffice || (!grew && before.busiest + before.waited < WARM) {
+            // The cores were idle, which sets no upper bound even if the load has returned since.
             self.released_ms = Some(now_ms);
         } else {
             self.at_most.learn(active.min(from), few, now_ms, backoff_ms);
