@@ -84,7 +84,7 @@ pub struct Sample {
     pub keys: usize,
 }
 
-/// A move to make. Its end is reported with [`Balancer::moved`].
+/// A move to make. Its end is reported with [`Balancer::moved`] or [`Balancer::refused`].
 #[derive(Clone, Debug)]
 pub struct Decision {
     pub active: usize,
@@ -205,6 +205,11 @@ impl Balancer {
             self.retry_ms = (self.retry_ms * 2).clamp(*RETRY_MS.start(), *RETRY_MS.end());
             self.paused_until_ms = now_ms + self.retry_ms;
         }
+    }
+
+    /// The last decision cannot be carried out with this data set, and nothing has moved: there is nothing to repair or to insist on.
+    pub fn refused(&mut self) {
+        (self.window, self.trial, self.fallback) = (Window::default(), None, None);
     }
 
     fn start_trial(&mut self, load: Load, sample: &Sample, least: usize, most: usize) -> Option<(usize, String)> {

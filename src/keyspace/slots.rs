@@ -48,6 +48,14 @@ impl Keyspace {
         tables.flat_map(|table| outside.iter().map(|slots| table.most_keys_in(slots, enough))).sum()
     }
 
+    /// Whether, by the same bound, a single slot that would leave has more than `most` keys.
+    pub fn has_large_slot_outside(&self, kept: &Range<u16>, most: usize) -> bool {
+        let tables: Vec<_> = self.tables.iter().filter(|table| table.len() > 0).collect();
+        let is_large =
+            |slot: u16| tables.iter().map(|table| table.most_keys_in(&(slot..slot + 1), most)).sum::<usize>() > most;
+        self.most_keys_outside(kept, most) > most && self.slots().filter(|slot| !kept.contains(slot)).any(is_large)
+    }
+
     /// Takes some `budget` keys of these slots out. None when there are no more.
     pub fn take_slots(&mut self, slots: &Range<u16>, budget: usize) -> Moving {
         let hasher = &self.hasher;

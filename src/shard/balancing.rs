@@ -15,11 +15,12 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use super::fanout::{ask, on_all};
-use super::slot_moves::{Need, move_slots};
+use super::slot_moves::{Need, check_slot_sizes, move_slots};
 use super::{Shard, Shared};
 use crate::balance::{Balancer, CoreLoad, Decision, Sample};
 use crate::base::random::random_u64;
 use crate::base::sys;
+use crate::commands::Outcome;
 use crate::config::Balance;
 use crate::observe::info::BalanceInfo;
 use crate::runtime::Core;
@@ -125,8 +126,7 @@ impl Driver {
                 let slots = self.core.with(|shard, _| shard.slots.clone());
                 let mut busy: Vec<f64> = sample.cores.iter().map(|core| core.busy).collect();
                 if let Some(decision) = self.balancer.decide(&sample, &slots, allowed) {
-                    let has_moved = self.carry_out(decision, Need::Optional).await;
-                    self.balancer.moved(self.now_ms(), has_moved);
+                    self.follow(decision).await;
                     busy.resize(self.shared.active_shards(), 0.0);
                     self.sample(None).await;
                 }
@@ -154,11 +154,27 @@ impl Driver {
         Some(Sample { now_ms: self.now_ms(), elapsed_ms: (now - since?).as_millis() as u64, cores, heat, keys })
     }
 
+    /// Tries what the balancer suggests, and tells it the result.
+    async fn follow(&mut self, decision: Decision) {
+        if let Err(error) = check_slot_sizes(&self.core, &decision.slots).await {
+            self.record(decision, &Err(error));
+            return self.balancer.refused();
+        }
+        let has_moved = self.carry_out(decision, Need::Optional).await;
+        self.balancer.moved(self.now_ms(), has_moved);
+    }
+
     /// Whether all slots have moved.
-    async fn carry_out(&self, Decision { active, slots, reason }: Decision, need: Need) -> bool {
+    async fn carry_out(&self, decision: Decision, need: Need) -> bool {
+        let outcome = move_slots(&self.core, &decision.slots, need).await;
+        self.record(decision, &outcome);
+        outcome.is_ok()
+    }
+
+    /// Updates the number of active cores, INFO and the log.
+    fn record(&self, Decision { active, reason, .. }: Decision, outcome: &Outcome) {
         let before = self.shared.active_shards();
-        let outcome = move_slots(&self.core, &slots, need).await;
-        let text = match &outcome {
+        let text = match outcome {
             Ok(()) => format!("{before} to {active} active shards: {reason}"),
             Err(error) => {
                 format!("{before} to {active} active shards put off: {}", String::from_utf8_lossy(error.message()))
@@ -174,7 +190,6 @@ impl Driver {
             }
             info.last = text;
         });
-        outcome.is_ok()
     }
 
     /// Lets the cores from `first` on give connections away.

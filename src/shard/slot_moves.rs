@@ -152,6 +152,15 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     outcome
 }
 
+/// Fails if an optional move to `target` would stop halfway, at a slot with more than [`KEYS_A_SLOT`] keys.
+pub async fn check_slot_sizes(core: &Rc<Core<Shard>>, target: &SlotMap) -> Result<(), Error> {
+    let map = target.clone();
+    let look = move |shard: &mut Shard, _: &mut ShardIo| {
+        shard.data.keyspace.has_large_slot_outside(&map.slots_of(shard.id), KEYS_A_SLOT)
+    };
+    if on_all(core, look).await.contains(&true) { Err(LARGE_SLOT) } else { Ok(()) }
+}
+
 /// The next map on the way, and about the most keys that one core gives up for it. `None` at the end of the way.
 async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<(SlotMap, usize)> {
     let now = core.with(|shard, _| shard.slots.clone());

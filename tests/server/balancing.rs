@@ -45,7 +45,7 @@ fn a_huge_slot_moves_only_on_demand() {
     conn.ok("DEBUG POPULATE 70000 {a}");
     conn.ok("CONFIG SET shards-active 0 shards-balance yes");
     wait_until("the move is put off", || server.log().contains("so many keys"));
-    assert!(serves(&mut conn, 1));
+    assert!(info_field(&mut conn, "shard1").expect("a line").starts_with("slots=8192,"), "nothing moves in vain");
     conn.ok("CONFIG SET shards 1");
     wait_for_active(&mut conn, 1);
     assert_eq!(conn.ok("DBSIZE").int(), 70000);
