@@ -90,12 +90,14 @@ struct Driver {
     measured: Option<Instant>,
     /// A move that the configuration demands has ended halfway.
     is_unfinished: bool,
+    /// `shards-balance` in the last round.
+    mode: Balance,
 }
 
 /// Runs as long as the node does.
 pub async fn follow_load(core: Rc<Core<Shard>>) {
-    let shared = core.with(|shard, _| shard.shared.clone());
-    let mut driver = Driver { core, shared, balancer: Balancer::default(), measured: None, is_unfinished: false };
+    let (shared, mode) = core.with(|shard, _| (shard.shared.clone(), shard.config.balance()));
+    let mut driver = Driver { core, shared, balancer: Balancer::default(), measured: None, is_unfinished: false, mode };
     loop {
         driver.core.tasks.sleep(if driver.is_unfinished { RETRY } else { ROUND }).await;
         driver.round().await;
@@ -110,7 +112,9 @@ impl Driver {
         if is_loading {
             return;
         }
-        if self.is_unfinished || !allowed.contains(&active) {
+        let is_turned_off =
+            std::mem::replace(&mut self.mode, config.balance()) != Balance::No && self.mode == Balance::No;
+        if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
             let active = active.clamp(*allowed.start(), *allowed.end());
             let slots = SlotMap::even_over(active, self.shared.shards());
             let decision = Decision { active, slots, reason: "the configuration has changed".into() };

@@ -61,3 +61,14 @@ fn a_pause_puts_a_demanded_move_off() {
     conn.ok("CLIENT UNPAUSE");
     wait_for_active(&mut conn, 3);
 }
+
+#[test]
+fn shares_become_equal_when_balancing_is_turned_off() {
+    let server = start(&["--shards-active", "4"]);
+    let mut conn = server.conn();
+    conn.ok("DEBUG CORE-SLOTS 16384 0 0 0");
+    conn.ok("CONFIG SET shards-balance no");
+    wait_until("the last shard has its share", || {
+        info_field(&mut conn, "shard3").expect("a line").starts_with("slots=4096,")
+    });
+}
