@@ -200,6 +200,8 @@ pub struct Output {
     pub sending_bytes: usize,
     /// When that send began, or went on last.
     pub sent_ms: u64,
+    /// When the commands began to run that are being answered, if they all arrived together.
+    pub pipeline_began_ms: Option<u64>,
     /// Whether the client is in the shard's list of those with something to send.
     pub queued: bool,
     /// Where its commands are kept, as it does not read.
@@ -274,6 +276,7 @@ impl Client {
             muted: false,
             sending_bytes: 0,
             sent_ms: now_ms,
+            pipeline_began_ms: None,
             queued: false,
             kept: Kept::Nowhere,
             over_soft_limit: None,

@@ -154,6 +154,8 @@ impl Shard {
     fn run(&mut self, io: &mut ShardIo, connection: &mut Connection, bytes: &[u8]) -> (usize, Stop) {
         self.metrics.begin_command();
         let Connection { input: Input { parser, parsed, .. }, client } = connection;
+        let is_answered = client.output.replies.is_empty() && client.output.ready.is_empty();
+        client.output.pipeline_began_ms = is_answered.then_some(self.now_ms);
         let mut at = 0;
         let mut commands = 0;
         let enough = client.written_bytes() + OUTPUT_A_TURN_BYTES;

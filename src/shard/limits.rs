@@ -16,6 +16,11 @@ pub const BATCH_COMMANDS: usize = 1024;
 /// Bytes of arguments in one batch, likewise.
 pub const BATCH_BYTES: usize = 1024 * 1024;
 
+/// How long the first replies to a pipeline wait for those from other cores, to share one send. Then they are sent alone.
+pub const COALESCE_MS: u64 = 2;
+/// Bytes of replies that may wait like that; more are sent at once.
+pub const COALESCE_BYTES: usize = 16 * 1024;
+
 /// Batches that may wait in the outbox to another core. Beyond, the clients that feed it are not read.
 pub const OUTBOX_BATCHES: usize = 64;
 

@@ -1,7 +1,9 @@
 //! Replies come in the order of their requests, and to the client that asked.
 
-use crate::common::Server;
-use crate::common::conn::{Reply, encode_into};
+use std::time::Duration;
+
+use crate::common::conn::{Reply, encode_into, wait_readable};
+use crate::common::{Server, ok, wait_until};
 
 fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())
@@ -112,4 +114,20 @@ fn replies_of_clients_that_left_reach_nobody_else() {
             }
         }
     }
+}
+
+/// Replies wait only briefly for the rest of their pipeline.
+#[test]
+fn replies_are_sent_while_a_later_command_waits() {
+    let server = Server::basalt(&["--shards", "2", "--busy-reply-threshold", "3600000"]);
+    let (mut script, mut conn) = (server.conn(), server.conn());
+    script.send(&["EVAL", "redis.call('GET', KEYS[1]) while true do end", "1", "k"]).unwrap();
+    wait_until("SET waits for the script's lock", || {
+        conn.send_raw(b"ECHO first\r\nSET k v\r\n").unwrap();
+        assert_eq!(conn.read().unwrap(), bulk("first"));
+        wait_readable(&[conn.fd()], Duration::from_millis(100)).unwrap();
+        conn.read_if_there().unwrap().is_none()
+    });
+    wait_until("the script is killed", || server.conn().cmd("SCRIPT KILL") == ok());
+    assert_eq!(conn.read().unwrap(), ok());
 }

@@ -18,7 +18,8 @@ use crate::runtime::{Event, SocketId};
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input, Kept, PauseReason};
 use crate::shard::limits::{
-    HANDSHAKE_TIMEOUT_MS, OUTBOX_BATCHES, OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES, UNAUTHENTICATED_OUTPUT_BYTES,
+    COALESCE_BYTES, COALESCE_MS, HANDSHAKE_TIMEOUT_MS, OUTBOX_BATCHES, OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES,
+    UNAUTHENTICATED_OUTPUT_BYTES,
 };
 use crate::shard::listeners::{self, LISTENER_CORE, LISTENER_IN_PROCESS, LISTENER_UNIX};
 use crate::shard::{Arrival, Message, Shard, ShardIo};
@@ -427,7 +428,10 @@ impl Shard {
         }
         // Behind the look at the limits: what may be cut short must not be sent.
         let has_output = !client.output.ready.is_empty() || client.output.unsaved.is_some();
-        if has_output
+        if has_output && self.awaits_rest_of_pipeline(client) {
+            self.clients.touch(client);
+            io.look_again();
+        } else if has_output
             && client.output.sending_bytes == 0
             && let Some(mut out) = self.take_output(client)
         {
@@ -463,6 +467,17 @@ impl Shard {
             io.await_sent(client.socket);
         }
         Fate::Keep
+    }
+
+    /// Whether the replies that are ready wait for those from other cores: a second send costs more than all hops of a short pipeline.
+    /// A client that sends more before it has its replies is not delayed, since its queue may never run empty.
+    #[inline]
+    fn awaits_rest_of_pipeline(&self, client: &Client) -> bool {
+        let output = &client.output;
+        output.replies.await_data()
+            && !client.paused_by.any()
+            && output.ready.len() <= COALESCE_BYTES
+            && output.pipeline_began_ms.is_some_and(|began| self.now_ms.abs_diff(began) < COALESCE_MS)
     }
 
     /// What is to be sent now.

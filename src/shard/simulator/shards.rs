@@ -13,6 +13,7 @@ use crate::base::memory;
 use crate::keyspace::Dice;
 use crate::session::limits::SWEEP_PARTS;
 use crate::shard::Hold;
+use crate::shard::limits::COALESCE_MS;
 use crate::shard::limits::{OUTPUT_PAUSE_BYTES, REPLIES_WAITING};
 use crate::slots::SlotMap;
 
@@ -202,6 +203,21 @@ fn who_waits_for_a_key_is_told_when_it_expires_beside_readers() {
     world.settle();
     assert!(world.replies(waiter).contains("+OK -"), "it is gone");
     world.assert_at_rest(&[waiter, reader]);
+}
+
+#[test]
+fn replies_wait_for_the_rest_of_their_pipeline_until_more_arrives_or_time_is_up() {
+    for (more, elapsed_ms, unsent) in [("", 0, "+PONG "), ("PING", 0, ""), ("", COALESCE_MS, "")] {
+        let mut world = World::new(2);
+        let client = world.connect(0);
+        world.leave_unread(client, 0);
+        world.send(client, &format!("PING\nGET {}", key(1, "k")));
+        world.tick(0, || 0);
+        more.lines().for_each(|line| world.send(client, line));
+        world.now_ms += elapsed_ms;
+        world.tick(0, || 0);
+        assert_eq!(world.replies(client), unsent, "{more:?} after {elapsed_ms} ms");
+    }
 }
 
 #[test]
