@@ -119,10 +119,10 @@ pub const SCRIPTS_UNDER_WAY: usize = 64 * 1024;
 /// Time for a client to complete its TLS handshake, in which it holds one of `maxclients`.
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
 
-/// How long a client is paused for a move to another core before the move is called off.
-pub const MOVE_PATIENCE: Duration = Duration::from_millis(8);
-/// But at least so many ticks: a reply from another core and its send take these, however long they are.
-pub const MOVE_PATIENCE_TICKS: u32 = 4;
+/// How long a move to another core waits for the peer, or for questions about all clients, before it is called off.
+pub const MOVE_PATIENCE: Duration = Duration::from_millis(5);
+/// The same including the time that the client's earlier commands take.
+pub const MOVE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long after a move a connection is not moved for its keys or its load.
 pub const MOVE_REST_MS: u64 = 1000;
 /// Connections that one round of placement looks at. The next round continues behind them.

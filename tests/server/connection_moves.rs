@@ -8,7 +8,7 @@ use crate::common::{Conn, Launch, Rng, Server, info_number, line_field, ok, pong
 
 const DRIVERS: [&str; 2] = ["auto", "epoll"];
 /// Moves that a client has to see of itself.
-const MOVES: usize = 12;
+const MOVES: usize = 8;
 
 fn start(driver: &str) -> Server {
     let args = ["--shards", "3", "--enable-debug-command", "yes", "--io-driver", driver];

@@ -1,7 +1,7 @@
 //! Connections change their core while they are served. [`placement`] chooses which, and where to.
 //!
 //! A move pauses the client between two commands and stops its receive. Once every reply has left, the socket, the session and the unparsed input
-//! travel in one message. A move that takes longer than [`MOVE_PATIENCE`] is called off.
+//! travel in one message. A move is called off when it has stalled for [`MOVE_PATIENCE`], or after [`MOVE_TIMEOUT`] in all.
 //!
 //! Invariants
 //! - nothing refers to a client by its core and socket when it leaves: clients with such state stay ([`may_move`])
@@ -19,7 +19,7 @@ use crate::runtime::{Core, Detached, ExecutorId, SocketId};
 use crate::session::client::{About, Client, Connection, Input, Kept, PauseReason, Traffic};
 use crate::session::placement::{self, Candidate, CoreState, Placement};
 use crate::session::{Routing, Session};
-use crate::shard::limits::{MOVE_PATIENCE, MOVE_PATIENCE_TICKS, MOVE_REST_MS, TRANSIT_POLL, WEIGHED_A_ROUND};
+use crate::shard::limits::{MOVE_PATIENCE, MOVE_REST_MS, MOVE_TIMEOUT, TRANSIT_POLL, WEIGHED_A_ROUND};
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots::SlotMap;
 
@@ -47,7 +47,8 @@ struct Departure {
     socket: SocketId,
     to: ExecutorId,
     began: Instant,
-    ticks: u32,
+    /// Since when the node has had no work left for the client. Until then it would have waited without the move, too.
+    stalled_since: Option<Instant>,
 }
 
 /// A client between two cores.
@@ -167,7 +168,7 @@ impl Shard {
         let Some(Connection { client, .. }) = self.clients.get_mut(socket) else { return };
         client.paused_by.add(PauseReason::MOVING);
         client.placement.moved_ms = self.now_ms;
-        self.moves.departures.push(Departure { socket, to, began: Instant::now(), ticks: 0 });
+        self.moves.departures.push(Departure { socket, to, began: Instant::now(), stalled_since: None });
         io.stop_receiving(socket);
         io.await_sent(socket);
         io.tick_again();
@@ -178,7 +179,7 @@ impl Shard {
     pub(super) fn tend_moves(&mut self, io: &mut ShardIo) {
         let now = Instant::now();
         let mut departures = std::mem::take(&mut self.moves.departures);
-        departures.retain_mut(|Departure { socket, to, began, ticks }| {
+        departures.retain_mut(|Departure { socket, to, began, stalled_since }| {
             let Some(connection) = self.clients.get_mut(*socket) else { return false };
             let is_possible = may_move(connection) && !self.stop;
             if is_possible
@@ -188,8 +189,10 @@ impl Shard {
                 self.depart(io, *socket, *to, in_transit);
                 return false;
             }
-            *ticks += 1;
-            if is_possible && (now - *began < MOVE_PATIENCE || *ticks < MOVE_PATIENCE_TICKS) {
+            *stalled_since = if waits_for_node(io, connection) { None } else { stalled_since.or(Some(now)) };
+            let is_overdue =
+                now - *began >= MOVE_TIMEOUT || stalled_since.is_some_and(|since| now - since >= MOVE_PATIENCE);
+            if is_possible && !is_overdue {
                 io.look_again();
                 return true;
             }
@@ -289,6 +292,16 @@ fn may_move(Connection { input, client }: &Connection) -> bool {
         || client.output.overflowed
         || client.paused_by.has(PauseReason::ENDING);
     !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
+}
+
+/// Whether commands of a client are still running, or its completions may be queued behind those of others.
+fn waits_for_node(io: &mut ShardIo, Connection { input, client }: &mut Connection) -> bool {
+    // Only the receive of a large value is not cancelled, and so depends on the peer.
+    let is_cancelling = io.is_receiving(client.socket) && input.parser.large().is_none();
+    is_cancelling
+        || !client.output.replies.is_empty()
+        || client.paused_by.has(PauseReason::WORKING)
+        || !(io.can_detach(client.socket) || io.has_told_all())
 }
 
 /// Whether nothing of a client is under way, between cores or in the kernel.
