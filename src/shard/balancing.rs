@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use super::fanout::{ask, on_all};
+use super::role::Role;
 use super::slot_moves::{Need, check_slot_sizes, move_slots};
 use super::{Shard, Shared};
 use crate::balance::{Balancer, CoreLoad, Decision, Sample};
@@ -51,6 +52,12 @@ struct Reading {
 }
 
 impl Shard {
+    /// Not during a snapshot, which takes the idle time and lets no slot move; nor while a replica waits for its first data, which all cores are to load.
+    fn is_load_telling(&self) -> bool {
+        let awaits_data = self.role() == (Role::Replica { link_up: false }) && self.key_count() == 0;
+        !self.data.snapshots.is_running() && !awaits_data
+    }
+
     /// What this core has done since the last call.
     fn measure_load(&mut self) -> CoreLoad {
         let schedstat = self.balancing.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
@@ -106,10 +113,10 @@ pub async fn follow_load(core: Rc<Core<Shard>>) {
 
 impl Driver {
     async fn round(&mut self) {
-        let (config, is_loading) = self.core.with(|shard, _| (shard.config.clone(), shard.data.is_loading()));
+        let config = self.core.with(|shard, _| shard.config.clone());
         let (allowed, active) = (config.active_shards(self.shared.shards()), self.shared.active_shards());
         let measured = self.measured.take();
-        if is_loading {
+        if self.core.with(|shard, _| shard.data.is_loading() || shard.role() == Role::Restoring) {
             return;
         }
         let is_turned_off =
@@ -129,7 +136,9 @@ impl Driver {
                 let Some(sample) = self.sample(measured).await else { return };
                 let slots = self.core.with(|shard, _| shard.slots.clone());
                 let mut busy: Vec<f64> = sample.cores.iter().map(|core| core.busy).collect();
-                if let Some(decision) = self.balancer.decide(&sample, &slots, allowed) {
+                if self.core.with(|shard, _| shard.is_load_telling())
+                    && let Some(decision) = self.balancer.decide(&sample, &slots, allowed)
+                {
                     self.follow(decision).await;
                     busy.resize(self.shared.active_shards(), 0.0);
                     self.sample(None).await;
@@ -160,11 +169,16 @@ impl Driver {
 
     /// Tries what the balancer suggests, and tells it the result.
     async fn follow(&mut self, decision: Decision) {
-        if let Err(error) = check_slot_sizes(&self.core, &decision.slots).await {
-            self.record(decision, &Err(error));
-            return self.balancer.refused();
-        }
-        let has_moved = self.carry_out(decision, Need::Optional).await;
+        let need = match check_slot_sizes(&self.core, &decision.slots).await {
+            Ok(()) => Need::Optional,
+            // One long wait is better than a saturated node that can never grow. It does not recur, as the way back is refused.
+            Err(_) if decision.active > self.shared.active_shards() => Need::Required,
+            refusal => {
+                self.record(decision, &refusal);
+                return self.balancer.refused();
+            }
+        };
+        let has_moved = self.carry_out(decision, need).await;
         self.balancer.moved(self.now_ms(), has_moved);
     }
 

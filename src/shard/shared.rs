@@ -124,10 +124,10 @@ impl Shared {
         self.active.load(Ordering::Relaxed)
     }
 
-    /// Lets the node begin on as few cores as it may, or on all that it may if it has data to load.
+    /// Lets the node begin on as few cores as it may, or on all that it may if it has data to load, from files or from a primary.
     pub fn choose_first_shards(&mut self, config: &Config) {
         let (least, most) = config.active_shards(self.shards).into_inner();
-        let active = if self.restores { most } else { least };
+        let active = if self.restores || config.replicaof.is_some() { most } else { least };
         (self.active, self.first_slots) = (active.into(), SlotMap::even_over(active, self.shards));
     }
 

@@ -52,7 +52,7 @@ const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many k
 /// How much a move may delay clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// An operator has asked for it.
+    /// An operator has asked for it, or the node cannot grow otherwise.
     Required,
     Optional,
 }

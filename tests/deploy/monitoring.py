@@ -54,7 +54,7 @@ def query(expression):
 def start_node(port, lines, mode=""):
     node_user, sentinel_user = re.findall(r"user prometheus .*", (FILES / "README.md").read_text())
     (work / str(port)).mkdir()
-    common = [f"port {port}", f"metrics-port {port + 10}", f"dir {work}/{port}", "bind 127.0.0.1", "requirepass secret", "shards 2",
+    common = [f"port {port}", f"metrics-port {port + 10}", f"dir {work}/{port}", "bind 127.0.0.1", "requirepass secret", "shards 2", "shards-active 2",
               "metrics-tls yes", f"tls-cert-file {work}/client.crt", f"tls-key-file {work}/client.key", f"tls-ca-cert-file {work}/ca.crt"]
     (work / f"{port}.conf").write_text("\n".join([*common, sentinel_user if mode else node_user, *lines, ""]))
     process = spawn(f"{Path(sys.argv[1]).resolve()} {mode} {port}.conf")
