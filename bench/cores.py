@@ -34,7 +34,7 @@ class Node:
         return self.stream.read(int(head[1:]) + 2).decode() if head[:1] == b"$" and head[1:2] != b"-" else head
 
     def info(self, field):
-        return int(self.ask("info stats shards").split(f"\n{field}:")[1].split()[0])
+        return int(self.ask("info clients stats shards").split(f"\n{field}:")[1].split()[0])
 
     def throughput(self, seconds):
         """Thousand requests a second, and microseconds of processor time for each."""
@@ -61,7 +61,7 @@ def running(words):
         try:
             yield process
         finally:
-            process.kill()
+            process.terminate()
 
 
 @contextlib.contextmanager
@@ -93,6 +93,9 @@ def loads():
     for clients, pipeline, command in (1, 1, GET), (50, 1, GET), (2000, 1, GET), (50, 16, GET), (50, 100, GET), (2000, 100, GET), (50, 16, HEAVY):
         def measure(node, settle_s):
             with load(f"-c {clients} -P {pipeline} {command}"):
+                # redis-benchmark sends nothing until all its clients are connected.
+                while node.info("connected_clients") <= clients:
+                    time.sleep(0.05)
                 time.sleep(settle_s)
                 return *node.throughput(1), node.info("active_shards")
         compare(f"{command.split()[2]}, {clients} clients, pipeline {pipeline}", "{:.0f}k/s, {:.2f} us on {}", measure)
