@@ -17,6 +17,11 @@ const BATCH_LIMIT: usize = 16 * 1024;
 const EVEN_SHARE: f64 = 0.05;
 /// Ratio by which a new map must relieve the hottest core.
 const RELIEF: f64 = 1.3;
+/// A core for a hot slot, and one for the range on either side.
+pub const ISOLATING_CORES: usize = 3;
+/// The share of a core's time from which one slot's commands delay those of the others, and for how long after that it counts as doing so.
+const DISTURBING: f64 = 0.5;
+const DISTURBING_MS: u64 = 10_000;
 
 #[derive(Default)]
 pub struct Heat {
@@ -30,6 +35,9 @@ pub struct Heat {
     /// When borders last moved, and how long they rest. The rest doubles while the heat keeps wandering.
     moved_ms: u64,
     rest_ms: u64,
+    /// The slot that leads in both batches, and until when it counts as disturbing.
+    hottest: Option<u16>,
+    disturbs_until_ms: u64,
 }
 
 impl Heat {
@@ -47,7 +55,19 @@ impl Heat {
         if is_enough && self.batch_ms >= OBSERVE_MS.max(PATIENCE * move_ms(sample.keys, 1)) {
             self.older = std::mem::replace(&mut self.newer, Profile::new(std::mem::take(&mut self.batch)));
             (self.batch_ms, self.batch_micros, self.is_fresh) = (0, 0, true);
+            let [older, newer] = [&self.older, &self.newer].map(|profile| profile.hot_slots(ISOLATING_CORES).pop());
+            self.hottest = newer.filter(|_| older == newer);
         }
+        let is_hot = |(slot, _): &&(u16, u32)| Some(*slot) == self.hottest;
+        let hot_ms = sample.heat.iter().filter(is_hot).map(|(_, micros)| f64::from(*micros)).sum::<f64>() / 1000.0;
+        if hot_ms >= DISTURBING * sample.elapsed_ms as f64 && !sample.heat.iter().all(|heat| is_hot(&heat)) {
+            self.disturbs_until_ms = sample.now_ms + DISTURBING_MS;
+        }
+    }
+
+    /// Whether commands on other slots wait behind one hot slot. More cores would not raise the throughput then, so no trial finds that out.
+    pub fn has_disturbing_slot(&self, now_ms: u64) -> bool {
+        now_ms < self.disturbs_until_ms
     }
 
     /// The map for a new number of active cores: even, unless the heat calls for another.

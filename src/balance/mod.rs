@@ -20,7 +20,7 @@ mod simulator;
 use std::ops::RangeInclusive;
 
 use crate::slots::SlotMap;
-use heat::Heat;
+use heat::{Heat, ISOLATING_CORES};
 use load::{Load, Window};
 
 /// CPU share from which a core may be what limits throughput.
@@ -166,9 +166,10 @@ impl Balancer {
             return None;
         }
         let most = (*allowed.end()).clamp(1, current.cores());
-        let least = (*allowed.start()).clamp(1, most);
-        self.trial.take_if(|trial| !allowed.contains(&trial.from) || !allowed.contains(&active));
         self.heat.add(sample);
+        let isolates = most >= ISOLATING_CORES && self.heat.has_disturbing_slot(sample.now_ms);
+        let least = (*allowed.start()).clamp(if isolates { ISOLATING_CORES } else { 1 }, most);
+        self.trial.take_if(|trial| ![trial.from, active].iter().all(|cores| (least..=most).contains(cores)));
         if let Some(trial) = &mut self.trial
             && trial.waits_out(sample)
         {
@@ -179,6 +180,8 @@ impl Balancer {
 
         let change = if let Some(cores) = self.fallback {
             Some((cores.clamp(least, most), "the last move did not finish".to_owned()))
+        } else if isolates && active < least {
+            Some((least, "a hot slot delays the others".to_owned()))
         } else if !(least..=most).contains(&active) {
             Some((active.clamp(least, most), format!("the configuration allows {least} to {most} cores")))
         } else if let Some(trial) = self.trial {

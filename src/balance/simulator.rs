@@ -269,3 +269,25 @@ fn failed_moves_back_off_and_the_node_recovers() {
     node.run(Workload::closed(200, 1), ROUND_MS);
     assert_eq!(node.active, 2);
 }
+
+#[test]
+fn a_slot_that_delays_others_is_isolated_although_no_more_is_served() {
+    let (mut balancer, mut map, mut active, mut now_ms) = (Balancer::default(), SlotMap::even_over(1, 3), 1, 0);
+    let mut run = |seconds: u64, hot: usize, others: u16| {
+        for _ in 0..seconds * 10 {
+            now_ms += 100;
+            let mut cores = vec![CoreLoad::default(); active];
+            cores[map.core_of(HOT_SLOT)] =
+                CoreLoad { busy: hot as f64 / 100.0, commands: hot as u64, connections: 9, ..CoreLoad::default() };
+            let heat = std::iter::repeat_n((HOT_SLOT, 1000), hot).chain((0..others).map(|slot| (slot, 40))).collect();
+            if let Some(decision) =
+                balancer.decide(&Sample { now_ms, elapsed_ms: 100, cores, heat, keys: 0 }, &map, 1..=3)
+            {
+                (active, map) = (decision.active, decision.slots);
+                balancer.moved(now_ms, true);
+            }
+        }
+        map.slots_of(map.core_of(HOT_SLOT)).len()
+    };
+    assert_eq!([run(20, 99, 0), run(2, 99, 1), run(600, 99, 1), run(20, 0, 1)], [16384, 1, 1, 16384]);
+}
