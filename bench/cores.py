@@ -20,11 +20,13 @@ HEAVY = "-r 64 bitcount big:__rand_int__"
 
 class Node:
     def __init__(self, process):
-        self.process, self.stream = process, None
-        while not self.stream:
+        self.process = process
+        while True:
             assert process.poll() is None, "the node has ended"
-            with contextlib.suppress(ConnectionRefusedError):
+            with contextlib.suppress(ConnectionError):
                 self.stream = socket.create_connection(("127.0.0.1", PORT)).makefile("rwb")
+                self.ask("ping")
+                return
 
     def ask(self, line):
         self.stream.write(line.encode() + b"\r\n")
