@@ -131,6 +131,20 @@ fn the_console_is_no_way_around_a_closed_port() {
 }
 
 #[test]
+fn a_named_user_without_password_is_restricted_like_the_default_one() {
+    let server = start(Launch::basalt().with_unix_socket(), "metrics-console yes\nuser app on nopass +info");
+    let mut conn = server.conn();
+    conn.ok("CONFIG SET requirepass secret");
+    let ask = |host| get(&server, "/console.json", &format!("Host: {host}\r\n{}", basic("app:word")));
+    let statuses = || ["localhost", "example.org"].map(|host| status(&ask(host)).to_owned());
+    assert_eq!(statuses(), ["200", "401"]);
+    conn.ok("CONFIG SET port 0");
+    assert_eq!(statuses(), ["401", "401"]);
+    conn.ok("ACL SETUSER app >word");
+    assert_eq!(statuses(), ["200", "200"]);
+}
+
+#[test]
 fn a_client_cannot_spoil_metrics_or_console() {
     let server = start(Launch::basalt(), "metrics-console yes");
     let mut conn = server.conn();

@@ -6,6 +6,8 @@ use std::net::IpAddr;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 
+use crate::acl::DEFAULT_USER;
+
 /// Request line and headers; a browser may send the cookies of other ports. More is answered with 431.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
 const MAX_HEADERS: usize = 64;
@@ -28,7 +30,7 @@ pub struct Request {
 }
 
 pub struct Credentials {
-    pub user: Vec<u8>,
+    user: Vec<u8>,
     pub password: Vec<u8>,
 }
 
@@ -52,6 +54,14 @@ impl Request {
             }
         }
         Ok(Err(Response::bare(TOO_LARGE)))
+    }
+
+    /// The default user, unless the credentials name another.
+    pub fn user(&self) -> &[u8] {
+        match &self.credentials {
+            Some(Credentials { user, .. }) if !user.is_empty() => user,
+            _ => DEFAULT_USER.as_bytes(),
+        }
     }
 
     fn of(parsed: &httparse::Request<'_, '_>) -> Result<Request, Response> {

@@ -21,7 +21,6 @@ use tracing::{debug, warn};
 use super::client::Client;
 use super::console::{self, Console};
 use super::metrics;
-use crate::acl::DEFAULT_USER;
 use crate::config::Config;
 use crate::net::{self, tls};
 use crate::resp::reply::Reply;
@@ -129,16 +128,16 @@ impl Exchange {
         let is_public = !self.config.protected_mode && request.path == METRICS_PATH;
         // Without a plain port, certificates or a socket's permissions may be all that guards the data.
         let is_bypass = self.config.port == 0 && !self.config.metrics_tls && request.path != METRICS_PATH;
-        let open_node =
-            if is_bypass || (request.by_dns_name && !is_public) { OpenNode::Refused } else { OpenNode::Allowed };
+        let open_node = if is_bypass || (request.by_dns_name && !is_public) {
+            OpenNode::Refused { user: request.user().to_vec() }
+        } else {
+            OpenNode::Allowed
+        };
         let stream = self.node.connect(self.ends.clone(), open_node)?;
         let mut client = Client::over(Timed::new(Arc::new(stream.into()), NODE_TIMEOUT));
         // Both need no permission, and are answered while the node loads or a script is busy.
         let reply = match &request.credentials {
-            Some(Credentials { user, password }) => {
-                let user = if user.is_empty() { DEFAULT_USER.as_bytes() } else { user };
-                client.ask(&[b"AUTH".as_slice(), user, password])
-            }
+            Some(Credentials { password, .. }) => client.ask(&[b"AUTH".as_slice(), request.user(), password]),
             None => client.ask(&["HELLO"]),
         };
         match reply {
@@ -159,10 +158,7 @@ impl Exchange {
         let (content_type, body) = match request.path.as_str() {
             METRICS_PATH => (metrics::CONTENT_TYPE, metrics::scrape(client)),
             _ if !self.config.metrics_console => return Response::bare(NOT_FOUND),
-            "/console.json" => {
-                let user = request.credentials.as_ref().map(|login| login.user.as_slice()).unwrap_or_default();
-                ("application/json", self.console.json(user, client))
-            }
+            "/console.json" => ("application/json", self.console.json(request.user(), client)),
             path => {
                 let Some((content_type, body)) = console::asset(path) else { return Response::bare(NOT_FOUND) };
                 return Response::new(OK, content_type, body).with_header("Content-Security-Policy", console::POLICY);

@@ -20,12 +20,13 @@ pub const SIGNAL_TOKEN: u32 = 1;
 /// Connections that wait for the first shard. More are refused.
 const MAX_WAITING: usize = 32;
 
-/// Whether a client may use a node whose default user has no password.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Whether a client may use a node on which the default user, or the `user` that it will log in as, has no password.
 pub enum OpenNode {
     /// As far as protected mode allows.
     Allowed,
-    Refused,
+    Refused {
+        user: Vec<u8>,
+    },
 }
 
 /// Where threads connect to the node.
@@ -83,9 +84,10 @@ impl Shard {
         in_process.signal.take();
         let waiting = std::mem::take(&mut in_process.state().waiting);
         for (arrival, open_node) in waiting {
-            let default = self.access.users.default_user();
-            let is_open = default.is_enabled() && default.takes_any_password();
-            if self.is_protected_from(&arrival.ends) || (is_open && open_node == OpenNode::Refused) {
+            let users = &self.access.users;
+            let is_refused = matches!(open_node, OpenNode::Refused { user }
+                if users.are_open() || users.get(&user).is_some_and(|user| user.takes_any_password()));
+            if self.is_protected_from(&arrival.ends) || is_refused {
                 self.metrics.stats.counters.connections_rejected += 1;
             } else {
                 self.assign_to_shard(io, arrival);
