@@ -22,7 +22,7 @@ use crate::runtime::{Event, SocketId};
 use crate::shard::ShardIo;
 use crate::shard::limits::{MIGRATE_CACHED_LINKS, MIGRATE_LINK_IDLE, MIGRATE_REPLY_BYTES};
 
-/// The resolver's is the only descriptor that a shard watches.
+/// Differs from `in_process::SIGNAL_TOKEN`, which stands for the other descriptor that a shard watches.
 const RESOLVER_TOKEN: u32 = 0;
 
 /// What calls have in common that may share a link.
