@@ -122,3 +122,18 @@ fn keys_in_flight_are_locked_and_survive_a_failing_target() {
     assert_eq!((conn.ok("EXISTS a").int(), conn.ok("INCR {a}2").int()), (0, 22));
     assert_eq!(info_number(&mut conn, "migrate_cached_sockets"), 0);
 }
+
+#[test]
+fn noloop_covers_what_a_script_migrates_or_sorts() {
+    let [source, target] = [(); 2].map(|()| Node::start(Kind::Basalt(2), &[]));
+    let mut conn = source.conn();
+    for line in ["RPUSH list 1", "HELLO 3", "CLIENT TRACKING on BCAST NOLOOP"] {
+        conn.ok(line);
+    }
+    assert_eq!(conn.ok("EVAL return(redis.call('sort','list','by','w*','store','a')) 0").int(), 1);
+    let script = format!("EVAL return(redis.call('migrate','127.0.0.1',{},'a',0,60000)) 0", target.port);
+    assert_eq!(conn.ok(&script).text(), "OK");
+    source.conn().ok("SET {a}other 1");
+    let told: Vec<_> = conn.read().unwrap().items()[1].items().iter().map(Reply::text).collect();
+    assert_eq!(told, ["{a}other"]);
+}

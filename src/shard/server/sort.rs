@@ -67,14 +67,14 @@ struct Task {
 }
 
 pub async fn sort(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
-    let (name, home) = call.here(|shard, _| (shard.commands.get(id).name, shard.id));
+    let name = call.here(|shard, _| shard.commands.get(id).name);
     call.make_room(id)?;
     let mut query = Query::of(name, &call.args())?;
     query.in_script = call.socket == NOBODY;
     let writes = name == "sort";
     let lock = call.lock_all(if writes { Mode::Exclusive } else { Mode::Shared }).await;
     let lock = lock.map_err(|refusal| call.redirection_or(id, refusal))?;
-    let task = Task { author: (home, call.socket), database: call.database, writes };
+    let task = Task { author: call.sender, database: call.database, writes };
     let outcome = run(&call, id, task, query).await;
     call.unlock(lock);
     outcome

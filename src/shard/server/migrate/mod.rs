@@ -179,7 +179,7 @@ async fn delete(call: &Call, keys: &[Key]) -> Outcome {
     if keys.is_empty() {
         return Ok(());
     }
-    let (database, author) = (call.database, (call.here(|shard, _| shard.id), call.socket));
+    let (database, author) = (call.database, call.sender);
     let keys = keys.iter().map(Vec::as_slice);
     for (core, keys) in by_core(call, keys.clone()) {
         let deleted = call.on(core, move |shard, io| {
