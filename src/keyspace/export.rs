@@ -1,12 +1,10 @@
 //! Reading the keys of some slots in all databases at once, for a migration to another node. Keys whose time has passed are included: their deletion
 //! is still to come in the journal.
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 
 use super::entry::Entry;
-use super::segment::Segment;
-use super::{Keyspace, ValueRef, first_position, slot_at};
-use crate::slots::slot_of;
+use super::{Keyspace, ValueRef, first_position};
 
 impl Keyspace {
     /// Visits position, database, key, value and expiry in the order of positions. It starts at `from`, which is in one of this keyspace's slots, and
@@ -49,33 +47,5 @@ impl Keyspace {
                 visit(db, entry.value(), entry.expire_at_ms());
             }
         }
-    }
-
-    /// The keys of a database in these slots.
-    pub fn count_in_slots(&self, db: usize, slots: RangeInclusive<u16>) -> usize {
-        let count = |(segment, is_within): (&Segment, bool)| match is_within {
-            true => segment.len(),
-            false => segment.iter().filter(|entry| slots.contains(&slot_of(entry.key()))).count(),
-        };
-        self.segments_of(db, slots.clone()).map(count).sum()
-    }
-
-    /// One of them that has not expired.
-    pub fn live_key_in_slots(&self, db: usize, slots: RangeInclusive<u16>, now_ms: u64) -> Option<&[u8]> {
-        let entries = self.segments_of(db, slots.clone()).flat_map(|(segment, _)| segment.iter());
-        entries.filter(|entry| !entry.is_due(now_ms)).map(Entry::key).find(|key| slots.contains(&slot_of(key)))
-    }
-
-    /// The segments that may have keys of these slots, and for each whether it has no others.
-    fn segments_of(&self, db: usize, slots: RangeInclusive<u16>) -> impl Iterator<Item = (&Segment, bool)> {
-        let table = &self.tables[db];
-        let mut at = table.enter(first_position(*slots.start()));
-        std::iter::from_fn(move || {
-            let position = at.filter(|position| slots.contains(&slot_at(*position)))?;
-            let (number, last) = table.segment_at(position);
-            let segment = table.segment(number);
-            at = table.behind(last);
-            Some((segment, [position & !segment.free_bits(), last].iter().all(|end| slots.contains(&slot_at(*end)))))
-        })
     }
 }

@@ -81,14 +81,14 @@ fn slots_are_counted_and_listed() {
     let mut total = 0;
     for wanted in 0..SLOTS {
         let spread = (0..5000).filter(|n| wanted % 97 == 0 && slot_of(format!("key:{n}").as_bytes()) == wanted).count();
-        let count = space.count_in_slot(0, wanted);
+        let count = space.count_in_slots(0, wanted..=wanted);
         total += count;
         if wanted % 97 == 0 && wanted != slot_of(b"tag") {
             assert_eq!(count, spread);
         }
     }
     assert_eq!(total, 8000);
-    assert!(space.count_in_slot(0, slot_of(b"tag")) >= 3000);
+    assert!(space.count_in_slots(0, slot_of(b"tag")..=slot_of(b"tag")) >= 3000);
     let mut listed = BTreeSet::new();
     space.keys_in_slot(0, slot_of(b"tag"), 100, |key| {
         assert_eq!(slot_of(key), slot_of(b"tag"));

@@ -1,6 +1,6 @@
 //! All databases of one shard, with the figures INFO shows of them.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use hashbrown::HashMap;
 
@@ -13,9 +13,9 @@ use super::expiry::ExpiryMode;
 use super::hash::{Dice, Hasher, KeyHash};
 use super::removals::Removals;
 use super::scan::Next;
-use super::segment::Segment;
 use super::snapshot::Snapshot;
 use super::table::{EntryPlace, Table};
+use crate::slots::slot_of;
 use crate::types::value::{Kind, ValueRef};
 
 /// Expired keys that RANDOMKEY meets before it looks for the next that has not.
@@ -226,17 +226,22 @@ impl Keyspace {
         self.tables[db].remove(place, hash)
     }
 
-    /// Keys of a database in a slot, for CLUSTER COUNTKEYSINSLOT.
-    pub fn count_in_slot(&self, db: usize, slot: u16) -> usize {
+    /// The keys of a database in these slots.
+    pub fn count_in_slots(&self, db: usize, slots: RangeInclusive<u16>) -> usize {
         let mut count = 0;
-        self.walk_slot(db, slot, |segment, whole| {
-            count += match whole {
-                Whole::Yes => segment.len(),
-                Whole::No => segment.iter().filter(|entry| crate::slots::slot_of(entry.key()) == slot).count(),
+        for (segment, covered) in self.tables[db].segments_of(*slots.start()..slots.end() + 1) {
+            count += if slots.contains(covered.start()) && slots.contains(covered.end()) {
+                segment.len()
+            } else {
+                segment.iter().filter(|entry| slots.contains(&slot_of(entry.key()))).count()
             };
-            Walk::On
-        });
+        }
         count
+    }
+
+    /// One of them that has not expired.
+    pub fn live_key_in_slots(&self, db: usize, slots: RangeInclusive<u16>, now_ms: u64) -> Option<&[u8]> {
+        self.entries_in(db, slots).find(|entry| !entry.is_due(now_ms)).map(Entry::key)
     }
 
     /// The keys of all databases in each of these slots. A segment that several of them share is read once.
@@ -248,60 +253,30 @@ impl Keyspace {
             }
         };
         for table in self.tables.iter().filter(|table| table.len() > 0) {
-            let mut at = table.enter(super::first_position(slots.start));
-            while let Some(position) = at.filter(|position| super::slot_at(*position) < slots.end) {
-                let (number, end) = table.segment_at(position);
-                let segment = table.segment(number);
-                if segment.free_bits() < super::first_position(1) {
-                    add(super::slot_at(position), segment.len());
+            for (segment, covered) in table.segments_of(slots.clone()) {
+                if covered.start() == covered.end() {
+                    add(*covered.start(), segment.len());
                 } else {
-                    segment.iter().for_each(|entry| add(crate::slots::slot_of(entry.key()), 1));
+                    segment.iter().for_each(|entry| add(slot_of(entry.key()), 1));
                 }
-                at = table.behind(end);
             }
         }
         counts
     }
 
     /// Up to so many keys of a database in a slot, for CLUSTER GETKEYSINSLOT.
-    pub fn keys_in_slot(&self, db: usize, slot: u16, most: usize, mut emit: impl FnMut(&[u8])) {
-        let mut left = most;
-        self.walk_slot(db, slot, |segment, _| {
-            for entry in segment.iter().filter(|entry| crate::slots::slot_of(entry.key()) == slot).take(left) {
-                emit(entry.key());
-                left -= 1;
-            }
-            if left > 0 { Walk::On } else { Walk::Stop }
-        });
+    pub fn keys_in_slot(&self, db: usize, slot: u16, most: usize, emit: impl FnMut(&[u8])) {
+        self.entries_in(db, slot..=slot).take(most).map(Entry::key).for_each(emit);
     }
 
     /// Whether any database has a key in a slot.
     pub fn has_keys_in(&self, slot: u16) -> bool {
-        let mut found = false;
-        for db in (0..self.databases()).filter(|db| !self.is_empty(*db)) {
-            self.keys_in_slot(db, slot, 1, |_| found = true);
-        }
-        found
+        (0..self.databases()).any(|db| !self.is_empty(db) && self.entries_in(db, slot..=slot).next().is_some())
     }
 
-    /// Visits the segments that hold keys of a slot, and tells whether they hold others.
-    fn walk_slot(&self, db: usize, slot: u16, mut visit: impl FnMut(&Segment, Whole) -> Walk) {
-        if !self.slots.contains(&slot) {
-            return;
-        }
-        let table = &self.tables[db];
-        let first = super::first_position(slot);
-        let last = first | (super::first_position(1) - 1);
-        let mut at = Some(first);
-        while let Some(position) = at.filter(|position| *position <= last) {
-            let (number, end) = table.segment_at(position);
-            let segment = table.segment(number);
-            let whole = if position & !segment.free_bits() >= first && end <= last { Whole::Yes } else { Whole::No };
-            match visit(segment, whole) {
-                Walk::On => at = table.behind(end),
-                Walk::Stop => return,
-            }
-        }
+    fn entries_in(&self, db: usize, slots: RangeInclusive<u16>) -> impl Iterator<Item = &Entry> {
+        let segments = self.tables[db].segments_of(*slots.start()..slots.end() + 1);
+        segments.flat_map(|(segment, _)| segment.iter()).filter(move |entry| slots.contains(&slot_of(entry.key())))
     }
 
     /// Visits keys in the order of positions, some `budget` of them: key, value, expiry. Expired keys are passed over.
@@ -319,17 +294,6 @@ impl Keyspace {
             }
         })
     }
-}
-
-/// Whether a segment's keys are all of the slot in question.
-enum Whole {
-    Yes,
-    No,
-}
-
-enum Walk {
-    On,
-    Stop,
 }
 
 /// What FLUSHDB and FLUSHALL took out, not yet freed. Belongs to the thread of its keyspace.

@@ -125,6 +125,18 @@ impl Table {
         self.segments.get(number)
     }
 
+    /// The segments that may have keys of these slots, each with the slots that it covers wholly or in part.
+    pub fn segments_of(&self, slots: Range<u16>) -> impl Iterator<Item = (&Segment, RangeInclusive<u16>)> {
+        let mut at = self.enter(positions(&slots).0);
+        std::iter::from_fn(move || {
+            let position = at.filter(|position| slots.contains(&slot_at(*position)))?;
+            let (number, last) = self.segment_at(position);
+            let segment = self.segment(number);
+            at = self.behind(last);
+            Some((segment, slot_at(position & !segment.free_bits())..=slot_at(last)))
+        })
+    }
+
     /// The first entry from a position on whose time has not passed, segment by segment.
     pub fn find_live(&self, from: u64, now_ms: u64) -> Option<EntryPlace> {
         let mut at = Some(self.nearest(from));
@@ -497,12 +509,12 @@ impl Table {
 
     /// The keys of these slots, and those that share a segment with them. Counting stops above `enough`.
     pub fn most_keys_in(&self, slots: &Range<u16>, enough: usize) -> usize {
-        let (first, last) = positions(slots);
-        let (mut at, mut count) = (self.enter(first).filter(|_| !slots.is_empty()), 0);
-        while let Some(position) = at.filter(|position| *position <= last && count <= enough) {
-            let (number, end) = self.segment_at(position);
-            count += self.segment(number).len();
-            at = self.behind(end);
+        let mut count = 0;
+        for (segment, _) in self.segments_of(slots.clone()) {
+            count += segment.len();
+            if count > enough {
+                break;
+            }
         }
         count
     }

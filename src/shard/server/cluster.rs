@@ -34,7 +34,7 @@ pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         "keyslot" => call.int(slots::slot_of(call.args().get(2)).into()),
         "countkeysinslot" => {
             let (slot, db) = (parse_slot(&call.args())?, call.database);
-            call.int(look_at_slot(&call, slot, move |keys| keys.count_in_slot(db, slot)).await? as i64)
+            call.int(look_at_slot(&call, slot, move |keys| keys.count_in_slots(db, slot..=slot)).await? as i64)
         }
         "getkeysinslot" => keys_in_slot(&call).await,
         "slot-stats" => super::slot_stats::slot_stats(&call).await,
