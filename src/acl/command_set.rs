@@ -8,12 +8,7 @@ use crate::resp::Args;
 const UNKNOWN: RuleError = "Unknown command or category name in ACL";
 
 /// Commands of Redis and Valkey that rules may name although the command table lacks them, so that their users can be taken over unchanged.
-const FOREIGN: &str = "\
-    asking client|import-source cluster|addslots cluster|addslotsrange cluster|bumpepoch \
-    cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots \
-    cluster|forget cluster|links cluster|meet cluster|myshardid cluster|replicas cluster|replicate cluster|reset \
-    cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves \
-   ";
+const FOREIGN: &[&[u8]] = &[b"client|import-source"];
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Sign {
@@ -57,7 +52,7 @@ impl CommandSet {
             commands.in_category(Acl::by_name(category).ok_or(UNKNOWN)?).for_each(|id| self.set(id, sign));
         } else if let Some(id) = commands.find_original(name) {
             commands.subcommands(id).chain([id]).for_each(|id| self.set(id, sign));
-        } else if !FOREIGN.split(' ').any(|foreign| foreign.as_bytes() == name) {
+        } else if !FOREIGN.contains(&name) {
             self.allow_first_argument(sign, name, commands)?;
         }
         self.rules.retain(|(_, old)| !matches!(old.strip_prefix(name), Some([] | [b'|', ..])));

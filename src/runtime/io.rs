@@ -246,11 +246,6 @@ impl<M> Io<M> {
         self.open.listeners.iter().filter_map(|(_, listener)| Some((listener.token, listener.fd.as_ref()?.as_fd())))
     }
 
-    /// Closes all listeners with `token`.
-    pub fn stop_listening(&mut self, token: u32) {
-        self.keep_listeners(|of, _| of != token);
-    }
-
     /// Closes the listeners that `stays` does not want. Their ports are free at once.
     pub fn keep_listeners(&mut self, stays: impl Fn(u32, BorrowedFd<'_>) -> bool) {
         let ends = |listener: &Listener| listener.fd.as_ref().is_some_and(|fd| !stays(listener.token, fd.as_fd()));

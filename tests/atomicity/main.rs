@@ -68,16 +68,9 @@ fn judge_histories(slots: Slots) {
         let ends = Over(&over);
         let mover = (slots == Slots::Move).then(|| scope.spawn(|| move_slots(&server, seed, &over)));
         // Which commands of a pipeline keep their order depends on the cores of their keys, which are known only if the node moves no slot by itself.
-        let slots = if server
-            .conn()
-            .cmd("CONFIG GET shards-balance")
-            .get("shards-balance")
-            .is_some_and(|mode| mode.text() != "no")
-        {
-            Slots::Move
-        } else {
-            slots
-        };
+        let config = server.conn().cmd("CONFIG GET shards-balance");
+        let slots =
+            if config.get("shards-balance").is_some_and(|mode| mode.text() != "no") { Slots::Move } else { slots };
         let mut driver = Driver::new(&server, seed, CLIENTS, slots);
         let end = Instant::now() + seconds();
         while Instant::now() < end {

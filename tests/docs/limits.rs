@@ -61,11 +61,6 @@ pub fn of_a_node() -> String {
             effect("The link is closed and made anew; published messages on it are lost."),
         ),
         (
-            "published messages of other nodes that the cores have not delivered",
-            bytes(shard::UNDELIVERED_BUS_BYTES),
-            effect("Further ones are dropped; a line in the log."),
-        ),
-        (
             "time for a TLS handshake",
             format!("{} s", shard::HANDSHAKE_TIMEOUT_MS / 1000),
             effect("The connection is closed. Until then it counts for `maxclients`."),
