@@ -2,7 +2,7 @@
 
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Node, Reply, Rng, info_field, info_number, seed, slot_of, wait_until};
-use crate::support::{Cluster, Router, cluster_info, line_of, repeating};
+use crate::support::{Cluster, Router, cluster_info, key_in, line_of, repeating};
 
 /// Slots of the first of two primaries, over two of its cores. Keys with the tag `{b}` are among them.
 const SLOTS: &str = "2000 5999";
@@ -247,6 +247,36 @@ fn an_interrupted_migration_is_rolled_back() {
     wait_until("it drops the key of its file", || tagged_keys(&cluster.nodes[1]) == 0);
     assert!(cluster.nodes[1].log().contains("import of 4000 slots was interrupted"));
     assert!(!line_of(&cluster.nodes[1], &cluster.ids[1]).contains("-<-"));
+}
+
+#[test]
+fn a_replica_that_missed_the_end_of_an_import_keeps_keys_that_were_moved_by_hand() {
+    let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Basalt(1)], &[]);
+    let ([source, target, replica], slot) = ([0, 1, 2].map(|n| &cluster.nodes[n]), slot_of(b"b"));
+    let follow = |primary: usize, visible_keys| {
+        replica.conn().ok(&format!("CLUSTER REPLICATE {}", cluster.ids[primary]));
+        wait_until("the replica has its primary's keys", || {
+            replica.info().link_up() && replica.conn().cmd("DBSIZE") == Reply::Int(visible_keys)
+        });
+    };
+    source.conn().ok("MSET b 1 {b}2 2");
+    target.conn().ok(&format!("SET {} 1", cluster.key_of(1)));
+    follow(1, 1);
+    begin_and_hold(&cluster);
+    wait_until("it hides the imported keys", || tagged_keys(replica) == 2 && replica.conn().ok("DBSIZE").int() == 1);
+    source.conn().ok(&format!("SET {} 1", key_in(0..=1999)));
+    follow(0, 3);
+    source.conn().ok("CLUSTER CANCELSLOTMIGRATIONS");
+    await_state(target, "failed");
+    follow(1, 1);
+
+    target.conn().ok(&format!("CLUSTER SETSLOT {slot} IMPORTING {}", cluster.ids[0]));
+    source.conn().ok(&format!("MIGRATE 127.0.0.1 {} b 0 60000", target.port));
+    wait_until("it has the key and the open slot", || {
+        tagged_keys(replica) == 1 && line_of(replica, &cluster.ids[2]).contains("-<-")
+    });
+    replica.conn().ok("CLUSTER FAILOVER TAKEOVER");
+    wait_until("it shows the key", || replica.conn().ok("DBSIZE").int() == 2);
 }
 
 #[test]

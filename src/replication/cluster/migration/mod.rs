@@ -286,7 +286,9 @@ impl Replication {
             return;
         }
         let inherited = mem::take(&mut self.migrations.inherited);
-        let slots = self.purge(io, INHERITED, inherited.slots());
+        // A replica may have missed the end of an import. Keys that MIGRATE has brought since then exist nowhere else.
+        let by_hand = &self.migrations.topology.importing;
+        let slots = self.purge(io, INHERITED, inherited.slots().filter(|slot| !by_hand.contains_key(slot)));
         if !slots.is_empty() {
             warn!("The import of {} slots was interrupted: their keys are removed.", slots.len());
         }
