@@ -51,6 +51,11 @@ const START_DELAY_MS: u64 = 2000;
 /// Redis looks for silent nodes ten times a second, so a smaller `cluster-node-timeout` works there as this one does.
 const MIN_NODE_TIMEOUT_MS: u64 = 100;
 
+/// The node timeout in effect.
+pub fn node_timeout_ms(config: &Config) -> u64 {
+    config.cluster_node_timeout.max(MIN_NODE_TIMEOUT_MS)
+}
+
 pub struct Cluster {
     config: Config,
     table: Table,
@@ -278,7 +283,7 @@ impl Cluster {
     }
 
     fn node_timeout(&self) -> u64 {
-        self.config.cluster_node_timeout.max(MIN_NODE_TIMEOUT_MS)
+        node_timeout_ms(&self.config)
     }
 
     /// Notes a change that nodes.conf does not record.

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use tracing::{info, warn};
 
 use super::status::ranges_text;
+use crate::cluster::node_timeout_ms;
 use crate::config::Config;
 use crate::resp::write_command;
 use crate::slots::{SlotSet, Topology};
@@ -153,7 +154,7 @@ impl Timeouts {
         Timeouts {
             silence_ms: u64::from(config.repl_timeout) * 1000,
             pause_ms: config.cluster_manual_failover_timeout,
-            node_ms: config.cluster_node_timeout,
+            node_ms: node_timeout_ms(config),
         }
     }
 
@@ -409,5 +410,16 @@ impl Job {
             End::Cancelled => info!("Slot migration {name} was cancelled"),
             End::Failed => warn!("Slot migration {name} failed: {}", self.message),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grant_is_honoured_for_the_least_node_timeout() {
+        let config = Config { cluster_node_timeout: 0, ..Config::default() };
+        assert_eq!(Timeouts::of(&config).grant_ms(), crate::cluster::MIN_NODE_TIMEOUT_MS);
     }
 }

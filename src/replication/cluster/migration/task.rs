@@ -133,7 +133,7 @@ impl Replication {
                         cluster.tell(cluster::Event::ClaimSlots(&task.job.slots));
                         cluster.note_changes();
                         // The source drops the keys when it hears of the claim, so that waits longer for the disk.
-                        cluster.hold_ms = cluster.hold_ms.max(self.config.cluster_node_timeout / 4);
+                        cluster.hold_ms = cluster.hold_ms.max(cluster::node_timeout_ms(&self.config) / 4);
                     }
                     task.awaited = Some((phase, 0));
                     io.tick_again();
