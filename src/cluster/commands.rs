@@ -6,12 +6,12 @@ use tracing::{info, warn};
 
 use super::handover::Manual;
 use super::node::{Node, NodeId, Role};
-use super::nodes_conf::BUS_PORT_OFFSET;
 use super::table::{Key, MYSELF, Table};
 use super::wire::Address;
 use super::{Cluster, Request};
+use crate::commands::options::int;
 use crate::commands::{Error, Outcome, clipped};
-use crate::config::Name;
+use crate::config::{BUS_PORT_OFFSET, Name};
 use crate::resp::{Args, Writer};
 use crate::types::numbers::parse_i64;
 
@@ -61,15 +61,15 @@ impl Cluster {
             ("replicate", 3) => self.replicate(request)?,
             ("replicate", 4) if args.is(2, "no") && args.is(3, "one") => self.leave_shard(),
             ("failover", 2..=5) => self.failover(request)?,
-            ("set-config-epoch", 3) => self.set_config_epoch(integer(args.get(2))?)?,
+            ("set-config-epoch", 3) => self.set_config_epoch(int(args.get(2))?)?,
             ("reset", 2 | 3) => self.reset(request)?,
             ("saveconfig", 2) => self.is_unsaved = true,
             ("drop-cluster-packet-filter", 3) => {
-                self.bus.drop_filter = Some(integer(args.get(2))?);
+                self.bus.drop_filter = Some(int(args.get(2))?);
                 // Beats rely on links that lose nothing.
                 self.changed_in_memory();
             }
-            ("close-cluster-link-on-packet-drop", 3) => self.bus.closes_on_drop = integer(args.get(2))? != 0,
+            ("close-cluster-link-on-packet-drop", 3) => self.bus.closes_on_drop = int(args.get(2))? != 0,
             ("clusterlink", 5) if args.is(2, "kill") => self.kill_links(args)?,
             _ => return Err(Error::subcommand_syntax(args)),
         }
@@ -242,10 +242,6 @@ impl Cluster {
 /// An error that ends with a word of the command.
 pub fn about(text: &str, word: &[u8]) -> Error {
     Error::concat(&[text.as_bytes(), clipped(word)])
-}
-
-fn integer(word: &[u8]) -> Result<i64, Error> {
-    parse_i64(word).ok_or(Error::NotInteger)
 }
 
 /// An IP address in its usual spelling, or a host name. Digits and dots alone are a mistyped address.

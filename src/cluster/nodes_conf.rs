@@ -8,9 +8,9 @@ use super::limits::MAX_EPOCH;
 use super::node::{Direction, Health, Node, NodeId, Profile, Role, clean_name};
 use super::table::{Key, MYSELF, Table};
 use super::wire::{Address, flag};
+use crate::config::BUS_PORT_OFFSET;
 use crate::slots::SLOTS;
 
-pub const BUS_PORT_OFFSET: u16 = 10_000;
 /// Followed by a node's ID, the variable that holds its name.
 const MET_AS: &str = "metAs-";
 

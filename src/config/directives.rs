@@ -31,7 +31,7 @@ pub(super) const MIN_BACKLOG_BYTES: u64 = 16 << 10;
 /// Far more shards than any machine has CPUs, within the 16384 slots that they share.
 const MAX_SHARDS: i64 = 1024;
 const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
-const DEFAULT_BUS_PORT_OFFSET: u16 = 10_000;
+pub const BUS_PORT_OFFSET: u16 = 10_000;
 const MIN_BUFFER_LIMIT: u64 = 1 << 20;
 /// Messages between cores, and the write log, have 16 bits for a database or a number of them.
 const MAX_DATABASES: i64 = u16::MAX as i64;
@@ -583,7 +583,7 @@ impl Config {
     /// The port of the cluster bus, or `None` when it would lie above 65535.
     pub fn bus_port(&self) -> Option<u16> {
         match self.cluster_port {
-            0 => if self.tls_cluster { self.tls_port } else { self.port }.checked_add(DEFAULT_BUS_PORT_OFFSET),
+            0 => if self.tls_cluster { self.tls_port } else { self.port }.checked_add(BUS_PORT_OFFSET),
             port => Some(port),
         }
     }

@@ -8,11 +8,9 @@
 use std::fmt::Write;
 use std::ops::Range;
 
+use crate::config::BUS_PORT_OFFSET;
 use crate::resp::Writer;
 use crate::slots::SLOTS;
-
-/// What Redis adds to a port for the one of its cluster bus.
-const BUS_PORT_OFFSET: u16 = 10_000;
 
 /// One described node.
 #[derive(Clone, Debug, PartialEq, Eq)]
