@@ -111,8 +111,6 @@ pub struct Viewer {
     pub uses_tls: bool,
     /// The address at which it has reached this node.
     pub local_ip: Option<IpAddr>,
-    /// The core whose own endpoint it is connected to.
-    pub core: Option<usize>,
 }
 
 /// A CLUSTER or DEBUG command whose arity has been checked against the command table.

@@ -141,12 +141,7 @@ async fn viewer(call: &Call) -> Viewer {
     let ((core, socket), uses_tls) = (call.sender, call.routing.has(Routing::TLS));
     let viewer = call.on(core, move |shard, _| {
         let local = shard.clients.get(socket).and_then(|client| client.about.ends.local);
-        let core_port = shard.config.core_port(shard.id as u32).filter(|_| shard.config.core_endpoints);
-        Viewer {
-            uses_tls,
-            local_ip: local.map(|local| local.ip().to_canonical()),
-            core: local.is_some_and(|local| Some(local.port()) == core_port).then_some(shard.id),
-        }
+        Viewer { uses_tls, local_ip: local.map(|local| local.ip().to_canonical()) }
     });
     viewer.await.unwrap_or_default()
 }
