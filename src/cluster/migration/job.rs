@@ -419,7 +419,8 @@ mod tests {
 
     #[test]
     fn a_grant_is_honoured_for_the_least_node_timeout() {
-        let config = Config { cluster_node_timeout: 0, ..Config::default() };
+        let mut config = Config::default();
+        config.cluster_node_timeout = 0;
         assert_eq!(Timeouts::of(&config).grant_ms(), crate::cluster::MIN_NODE_TIMEOUT_MS);
     }
 }
