@@ -9,6 +9,7 @@ pub const MAX_LINE_BYTES: usize = 1023;
 
 const TIME: &str = "#TS:";
 const POSITION: &str = "#REPL:";
+const CLOSED: &str = "#REPL-END";
 
 /// What a line says of the commands behind it.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +19,8 @@ pub enum Annotation<'a> {
     /// `#REPL:<replication ID>:<offset>:<database>`: their bytes are those of that replication stream from that offset on. Only of Basalt. A database other than 0
     /// is selected behind it by a command that is no part of the stream: [`selecting`].
     Position(StreamPosition<'a>),
+    /// `#REPL-END`: Basalt stopped appending here. It resumes with a position, so commands without one were appended by another server.
+    Closed,
 }
 
 /// What brings whoever reads the file to the database that the stream is in.
@@ -37,6 +40,7 @@ impl<'a> Annotation<'a> {
             Annotation::Position(StreamPosition { db, replication_id, offset }) => {
                 format!("{POSITION}{replication_id}:{offset}:{db}\r\n")
             }
+            Annotation::Closed => format!("{CLOSED}\r\n"),
         };
         out.extend_from_slice(line.as_bytes());
         if let Annotation::Position(position) = self {
@@ -47,6 +51,9 @@ impl<'a> Annotation<'a> {
     /// What a line says, which may have its end; `None` if nothing that is known here.
     pub fn parse(line: &'a [u8]) -> Option<Annotation<'a>> {
         let line = str::from_utf8(line).ok()?.trim_end_matches(['\r', '\n']);
+        if line == CLOSED {
+            return Some(Annotation::Closed);
+        }
         if let Some(seconds) = line.strip_prefix(TIME) {
             return Some(Annotation::Time { unix_s: seconds.parse().ok()? });
         }

@@ -107,6 +107,8 @@ pub struct AofWriter {
     marks: VecDeque<(u64, u64)>,
     /// The history that the file has been told of last.
     id: String,
+    /// The last hand-over was [`Annotation::Closed`].
+    is_closed: bool,
     /// Why the last hand-over has failed, and when to try again.
     pub failed: Option<(String, Instant)>,
     repair: Repair,
@@ -144,6 +146,7 @@ impl AofWriter {
             whole_end: offset,
             marks: VecDeque::new(),
             id: String::new(),
+            is_closed: false,
             failed: None,
             repair: Repair::None,
             size,
@@ -157,8 +160,24 @@ impl AofWriter {
             let mut out = Out::default();
             backlog.read(self.given, usize::MAX, &mut out);
             self.give(Job::Append { note: Vec::new(), out, at: stream.offset(), sync: Sync::Yes });
+            (self.given, self.whole_end) = (stream.offset(), stream.offset());
+            self.close();
         }
         self.threads.end()
+    }
+
+    /// Marks the end of what this node has appended, unless the file cannot take a note now. Appending may resume afterwards.
+    pub fn close(&mut self) {
+        let is_sound = self.is_whole && self.failed.is_none() && self.repair == Repair::None;
+        if self.is_closed || !is_sound || self.given != self.whole_end {
+            return;
+        }
+        let mut note = Vec::new();
+        Annotation::Closed.write(&mut note);
+        self.give_in_turn(Job::Append { note, out: Out::default(), at: self.given, sync: Sync::Yes }, 0, true);
+        self.is_closed = true;
+        // The next append begins with its position.
+        self.id.clear();
     }
 
     /// What of the stream is not on disk for certain begins there.
@@ -219,6 +238,7 @@ impl AofWriter {
         self.give(job);
         let now = Instant::now();
         self.given_at = now;
+        self.is_closed = false;
         self.flights.push_back(Flight { ticket: self.tickets, end: self.given, number, syncs, is_alone, began: now });
     }
 
@@ -250,6 +270,7 @@ impl AofWriter {
 
     /// The data are not those that the file has any more: it ends here, and begins anew with the next base.
     pub fn suspend(&mut self) {
+        self.close();
         self.meeting = Meeting::None;
         self.base += 1;
         (self.is_whole, self.follows) = (false, false);

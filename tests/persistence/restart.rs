@@ -111,3 +111,27 @@ fn a_replica_that_comes_back_knows_its_database() {
     }
     assert_eq!(full_syncs(&primary), 1);
 }
+
+#[test]
+fn commands_that_another_server_appended_are_not_counted_as_the_stream() {
+    let primary = Node::start(Kind::Basalt(1), &[]);
+    let target = format!("127.0.0.1 {}", primary.port);
+    let mut replica = Node::start(Kind::Basalt(1), &[("appendonly", "yes"), ("replicaof", &target)]);
+    wait_link_up(&replica);
+    let dir = replica.server().dir().to_str().unwrap().to_owned();
+    replica.stop();
+
+    let mut other = Node::start(Kind::Redis, &[("appendonly", "yes"), ("dir", &dir)]);
+    wait_loaded(&other);
+    other.conn().ok("SET foreign 1");
+    other.stop();
+    // The miscounted offset is within the backlog.
+    primary.conn().ok("SET primary 1");
+    primary.conn().ok("SET more 1");
+
+    replica.restart();
+    wait_loaded(&replica);
+    wait_link_up(&replica);
+    assert_eq!(primary.info().number("sync_partial_ok"), 0);
+    wait_synced(&primary, &[&replica]);
+}

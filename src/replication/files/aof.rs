@@ -94,6 +94,7 @@ impl Replication {
     /// Hands over to the file what is due.
     pub fn pump_log(&mut self, io: &mut ShardIo) {
         let ends = self.files.when_saved.is_some();
+        let closes = ends && self.has_last_writes();
         let saves = self.files.saving.is_some();
         let stream = self.primary.machine.stream();
         let is_done = match &mut self.files.log {
@@ -105,6 +106,9 @@ impl Replication {
                 };
                 let note_s = self.config.aof_timestamp_enabled.then(|| clock::unix_ms() / 1000);
                 log.pump(stream, policy, self.primary.machine.has_replicas(), note_s);
+                if closes && log.is_at_rest(stream) {
+                    log.close();
+                }
                 // Without its first base it tells nothing; that of a replica which gets other data can wait.
                 let is_whole = log.is_whole || self.replica.is_synchronising();
                 (is_whole || log.failed.is_some()) && log.is_at_rest(stream)
@@ -117,7 +121,7 @@ impl Replication {
             self.release_replies(io);
         }
         if is_done
-            && self.has_last_writes()
+            && closes
             && let Some(then) = self.files.when_saved.take()
         {
             if let Some((error, _)) = self.files.log.as_ref().and_then(|log| log.failed.as_ref()) {

@@ -364,6 +364,14 @@ impl Replication {
         if whole < restore.part.len {
             self.tail_is_torn(whole);
         }
+        if is_placed && self.replica.stream.has_foreign_commands() {
+            info!(
+                "Another server has appended to the append-only file: the replication history before that is dropped"
+            );
+            // The offset stays, as later notes count from it.
+            let offset = self.primary.machine.stream().offset();
+            self.tell_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset });
+        }
         for (id, offset) in self.replica.stream.take_noted().into_iter().filter(|_| is_placed) {
             self.tell_primary(io, PrimaryEvent::Continued { id, offset });
         }
@@ -511,7 +519,7 @@ fn first_position(file: &File) -> io::Result<Option<Placed>> {
     Ok(notes.find_map(|line| match Annotation::parse(line)? {
         // The stream reads the note as well, and selects its database.
         Annotation::Position(at) => Some(Placed { id: at.replication_id.to_owned(), offset: at.offset, db: 0 }),
-        Annotation::Time { .. } => None,
+        Annotation::Time { .. } | Annotation::Closed => None,
     }))
 }
 

@@ -225,6 +225,9 @@ pub struct Stream {
     has_notes: bool,
     /// The last two of them that name a history, and where it begins.
     noted: VecDeque<(String, u64)>,
+    /// The last of them, times aside, was [`Annotation::Closed`].
+    is_closed: bool,
+    has_foreign_commands: bool,
     /// Bytes of notes within the block that is not consumed.
     block_note_bytes: usize,
     /// Commands about slot migrations, which are no units. Whoever takes units takes these too.
@@ -256,6 +259,8 @@ impl Stream {
             lent: None,
             has_notes: false,
             noted: VecDeque::new(),
+            is_closed: false,
+            has_foreign_commands: false,
             block_note_bytes: 0,
             migration_notes: Vec::new(),
         }
@@ -269,6 +274,11 @@ impl Stream {
     /// The last histories that notes have named since this was asked, and from which offset on.
     pub fn take_noted(&mut self) -> VecDeque<(String, u64)> {
         std::mem::take(&mut self.noted)
+    }
+
+    /// Whether another server has appended to the file. [`Stream::take_noted`] then has only the histories named after its commands.
+    pub fn has_foreign_commands(&self) -> bool {
+        self.has_foreign_commands
     }
 
     /// How many databases the node has.
@@ -436,6 +446,11 @@ impl Stream {
         loop {
             while self.has_notes && self.parser.is_idle() {
                 match self.buf.get(self.parsed).copied() {
+                    Some(b'*') if self.is_closed => {
+                        self.has_foreign_commands = true;
+                        self.noted.clear();
+                        break;
+                    }
                     Some(b'*') => break,
                     Some(b'#') if self.take_note()? => {}
                     Some(b'#') | None => return Ok(None),
@@ -468,7 +483,10 @@ impl Stream {
             };
         };
         let mut range = self.parsed..self.parsed + length + 1;
-        if let Some(Annotation::Position(position)) = Annotation::parse(&self.buf[range.clone()]) {
+        let note = Annotation::parse(&self.buf[range.clone()]);
+        self.is_closed |= matches!(note, Some(Annotation::Closed));
+        if let Some(Annotation::Position(position)) = note {
+            self.is_closed = false;
             let (selecting, behind) = (annotations::selecting(position.db), &self.buf[range.end..]);
             if behind.len() < selecting.len() && selecting.starts_with(behind) {
                 return Ok(false);
