@@ -1,6 +1,6 @@
 //! The keys of slots that a node loses or flushes.
 
-use crate::common::{Conn, Kind, info_number, wait_until};
+use crate::common::{Conn, Kind, info_number, slot_of, wait_until};
 use crate::support::Cluster;
 
 /// More than one step removes.
@@ -58,4 +58,20 @@ fn keys_go_with_their_slot_but_not_those_written_after_its_return() {
     assert_eq!(conn.ok(&format!("MSETNX{again}")).int(), 1);
     wait_for_keys(101);
     assert_eq!(info_number(&mut conn, "sync_full"), 1);
+}
+
+#[test]
+fn a_slot_is_not_given_away_under_a_write() {
+    let cluster = Cluster::start(&[Kind::Basalt(2), Kind::Basalt(1)], &[], &[]);
+    let (mut admin, mut writer) = (cluster.nodes[0].conn(), cluster.nodes[0].conn());
+    let keys = (0..).map(|n| format!("k{n}")).filter(|key| cluster.slots(0).contains(&slot_of(key.as_bytes())));
+    for (round, key) in keys.take(100).enumerate() {
+        admin.send(&["CLUSTER", "SETSLOT", &slot_of(key.as_bytes()).to_string(), "NODE", &cluster.ids[1]]).unwrap();
+        // Varies when the write arrives.
+        for _ in 0..round % 4 {
+            writer.ok("PING");
+        }
+        let (written, given) = (writer.argv(&["SET", &key, "1"]), admin.read().unwrap());
+        assert!(written.is_error() != given.is_error(), "{key}: {written:?}, {given:?}");
+    }
 }

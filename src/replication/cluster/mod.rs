@@ -76,6 +76,8 @@ pub struct ClusterSide {
     hold_ms: u64,
     /// One for each client at most.
     replies: Vec<HeldReply>,
+    /// See [`ClusterControl::AwaitTopology`]. At most one for each client.
+    awaiting_topology: Vec<Answer<()>>,
 }
 
 struct HeldReply {
@@ -124,6 +126,7 @@ impl ClusterSide {
             bus_held_since_ms: None,
             hold_ms: MAX_HOLD_MS,
             replies: Vec::new(),
+            awaiting_topology: Vec::new(),
         };
         side.announce_cores(config, &SlotMap::even_over(*config.active_shards(shards).end(), shards));
         Ok(Some(Box::new(side)))
@@ -244,6 +247,9 @@ impl ClusterSide {
     }
 
     fn release_replies(&mut self, io: &mut ShardIo) {
+        if self.unconfirmed == 0 {
+            self.awaiting_topology.drain(..).for_each(|answer| answer.send(io, ()));
+        }
         let is_ready = |held: &mut HeldReply| {
             !(self.unconfirmed > 0
                 || held.awaits_disk && self.file.is_behind()
@@ -339,6 +345,7 @@ impl Replication {
         let Some(cluster) = self.updated_cluster() else { return error!("A core takes this for a node of a cluster.") };
         match control {
             ClusterControl::Command { command, answer } => cluster.command(&command, answer),
+            ClusterControl::AwaitTopology(answer) => cluster.awaiting_topology.push(answer),
             ClusterControl::TopologyTaken => cluster.unconfirmed -= 1,
             ClusterControl::UsedSlots(slots) => cluster.on_used_slots(io, &slots),
             ClusterControl::Sleep(duration) => std::thread::sleep(duration),

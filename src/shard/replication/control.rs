@@ -83,6 +83,8 @@ pub struct ClusterCommand {
 pub enum ClusterControl {
     /// Answered when its effect is on disk and all cores go by it.
     Command { command: Box<ClusterCommand>, answer: Answer<Result<Out, Error>> },
+    /// Answered when all cores go by the effect of the sender's earlier commands.
+    AwaitTopology(Answer<()>),
     /// The sender goes by the topology that it was sent.
     TopologyTaken,
     /// The slots in which the sender has keys.

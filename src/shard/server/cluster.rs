@@ -49,36 +49,37 @@ pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, 
     if !call.here(|shard, _| shard.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
+    let viewer = viewer(call).await;
+    let depends_on_keys =
+        matches!(name, "flushslots" | "replicate" | "reset") || name == "setslot" && call.args().is(3, "node");
+    // No key may be written between looking for keys and the new topology: it would be stranded here.
+    let lock = if depends_on_keys { call.lock_all(Mode::Shared).await? } else { None };
     let command = Box::new(ClusterCommand {
         name,
         args: call.args().to_owned(),
         proto: call.proto,
-        viewer: viewer(call).await,
-        has_keys: has_keys(call, name).await?,
+        viewer,
+        has_keys: depends_on_keys && has_keys(call, name).await,
         from_primary: call.applied,
         holds_locks: call.locked,
     });
     let reply = ask_replication(&call.core, |answer| Control::Cluster(ClusterControl::Command { command, answer }));
+    if lock.is_some() {
+        // Not until the reply, which also waits for the disk, and for a change of role that needs the locks.
+        ask_replication(&call.core, |answer| Control::Cluster(ClusterControl::AwaitTopology(answer))).await;
+        call.unlock(lock);
+    }
     reply.await.ok_or(SHUTTING_DOWN)?
 }
 
-/// See [`crate::cluster::Request::has_keys`].
-async fn has_keys(call: &Call, name: &str) -> Result<bool, Error> {
-    let args = call.args();
-    match name {
-        "setslot" if args.is(3, "node") => match parse_slot(&args) {
-            Ok(slot) => look_at_slot(call, slot, move |keys| keys.has_keys_in(slot)).await,
-            // The machine has its own words for that.
-            Err(_) => Ok(false),
-        },
-        "flushslots" | "replicate" | "reset" => {
-            let lock = call.lock_all(Mode::Shared).await?;
-            let found = call.on_all(|shard, _| shard.key_count() > 0).await;
-            call.unlock(lock);
-            Ok(found.contains(&true))
-        }
-        _ => Ok(false),
+/// See [`crate::cluster::Request::has_keys`]. The caller has locked all keys.
+async fn has_keys(call: &Call, name: &str) -> bool {
+    if name != "setslot" {
+        return call.on_all(|shard, _| shard.key_count() > 0).await.contains(&true);
     }
+    // The machine has its own words for an invalid slot.
+    let Ok(slot) = parse_slot(&call.args()) else { return false };
+    call.on(call.slots().core_of(slot), move |shard, _| shard.data.keyspace.has_keys_in(slot)).await.unwrap_or(true)
 }
 
 /// Valkey replicates SETSLOT. It changes no data, so a failure is no reason to give up the stream.
