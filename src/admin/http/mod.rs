@@ -21,7 +21,7 @@ use tracing::{debug, warn};
 use super::client::Client;
 use super::console::{self, Console};
 use super::metrics;
-use crate::config::Config;
+use crate::config::{Config, TlsAuthClients};
 use crate::net::{self, tls};
 use crate::resp::reply::Reply;
 use crate::shard::{InProcess, OpenNode};
@@ -127,7 +127,8 @@ impl Exchange {
         // Against DNS rebinding. Scrapers do use names, so a node that was opened on purpose serves them its metrics, which contain no data.
         let is_public = !self.config.protected_mode && request.path == METRICS_PATH;
         // Without a plain port, certificates or a socket's permissions may be all that guards the data.
-        let is_bypass = self.config.port == 0 && !self.config.metrics_tls && request.path != METRICS_PATH;
+        let has_certificate = self.config.metrics_tls && self.config.tls_auth_clients == TlsAuthClients::Yes;
+        let is_bypass = self.config.port == 0 && !has_certificate && request.path != METRICS_PATH;
         let open_node = if is_bypass || (request.by_dns_name && !is_public) {
             OpenNode::Refused { user: request.user().to_vec() }
         } else {

@@ -171,6 +171,21 @@ fn https_follows_the_certificate_settings_of_the_node() {
 }
 
 #[test]
+fn without_a_port_the_console_needs_a_client_certificate() {
+    let pki = Pki::new();
+    let port = crate::common::free_port();
+    let server = pki.basalt(&["--metrics-port", &port.to_string(), "--metrics-tls", "yes", "--metrics-console", "yes"]);
+    let mut conn = server.conn();
+    conn.ok("CONFIG SET port 0");
+    for (setting, options, status) in [("yes", ALICE, 200), ("optional", "", 401), ("no", "", 401)] {
+        conn.ok(&format!("CONFIG SET tls-auth-clients {setting}"));
+        let mut client = pki.connect(port, options);
+        client.send_raw(b"GET /console.json HTTP/1.1\r\n\r\n").unwrap();
+        assert!(client.read_to_end().unwrap().starts_with(format!("HTTP/1.1 {status}").as_bytes()), "{setting}");
+    }
+}
+
+#[test]
 fn connections_move_between_cores() {
     let pki = Pki::new();
     for (driver, version) in DRIVERS.into_iter().zip(VERSIONS) {
