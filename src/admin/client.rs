@@ -149,7 +149,7 @@ pub struct Options {
     user: String,
     password: Option<Vec<u8>>,
     /// For connecting, and for each read and write.
-    timeout: Duration,
+    pub timeout: Duration,
     tls: Option<tls::Connector>,
 }
 
@@ -210,11 +210,16 @@ impl Options {
 
     /// Connects and logs in. `PermissionDenied` is always the node's answer, never the system's.
     pub fn connect(&self) -> io::Result<Client> {
-        let mut client = self.open().map_err(|error| about(&self.address(), error))?;
+        let mut client = self.connect_anonymously()?;
         if self.password.is_some() || self.user != "default" {
             client.log_in(self.user.as_bytes(), self.password.as_deref().unwrap_or_default())?;
         }
         Ok(client)
+    }
+
+    /// Connects without logging in.
+    pub fn connect_anonymously(&self) -> io::Result<Client> {
+        self.open().map_err(|error| about(&self.address(), error))
     }
 
     fn open(&self) -> io::Result<Client> {

@@ -20,16 +20,26 @@ pub fn command() -> Command {
 
 pub fn run(matches: &ArgMatches) -> io::Result<()> {
     let level = matches.get_one::<String>("level").map_or("ready", String::as_str);
-    match (level, Options::of(matches)?.connect()) {
-        // A changed password is no reason to have a node restarted.
-        ("alive", Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {}
-        ("alive", client) => drop(client?.ask(&["PING"])?),
-        (_, client) => {
-            let info = ready(&mut client?)?;
-            require(level != "primary" || info.get("role") == Some("master"), "it is not a primary")?;
-        }
+    let options = Options::of(matches)?;
+    if level == "alive" {
+        alive(options)?;
+    } else {
+        let info = ready(&mut options.connect()?)?;
+        require(level != "primary" || info.get("role") == Some("master"), "it is not a primary")?;
     }
     writeln!(io::stdout(), "{level}")
+}
+
+/// Makes up to two attempts, which share the timeout.
+fn alive(mut options: Options) -> io::Result<()> {
+    options.timeout /= 2;
+    match options.connect().and_then(|mut client| client.ask(&["PING"])) {
+        Ok(_) => Ok(()),
+        // A changed password is no reason to have a node restarted.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        // CLIENT PAUSE holds up AUTH and PING, but not the error for a missing argument. That comes second because it counts in `errorstats`.
+        Err(_) => options.connect_anonymously()?.ask(&["ECHO"]).map(drop),
+    }
 }
 
 fn ready(client: &mut Client) -> io::Result<Info> {

@@ -40,6 +40,10 @@ fn the_healthcheck_knows_roles_and_passwords() {
     replica.pause();
     assert_fails(replica.port, "alive --timeout 50", "does not answer");
 
+    primary.conn().ok("CLIENT PAUSE 600000 ALL");
+    let words = format!("alive --timeout 200 --pass-file {}", file.display());
+    wait_until("a paused node is alive", || check(primary.port, &words).is_ok());
+
     assert_fails(free_port(), "alive", "refused");
     assert_fails(free_port(), "well", "possible values");
     assert_eq!(check(Node::start_sentinel(Kind::Basalt(1), "").port, "ready"), Ok(()));
