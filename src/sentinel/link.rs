@@ -97,6 +97,8 @@ pub struct Link {
     pub failures: u32,
     /// The line for commands goes to the address that the host name last had, without a lookup.
     pub uses_last_address: bool,
+    /// How many reports of the primary in succession have named another replica at the same address.
+    pub collisions: u32,
     /// Some instance that it leads to counts as down.
     pub seems_down: bool,
     /// A script that kept the node busy was told to end.
@@ -125,6 +127,7 @@ impl Link {
             retry_ms: now_ms,
             failures: 0,
             uses_last_address: false,
+            collisions: 0,
             seems_down: false,
             killed_script: false,
         }

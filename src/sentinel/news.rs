@@ -167,14 +167,7 @@ impl Sentinel {
     /// The primary names its replicas.
     fn find_replicas(&mut self, group: &mut Group) {
         let named = group.primary.report.replicas.clone();
-        // Two connected replicas are not at one address: a lookup has had an outdated answer.
-        let collides = |replica: &&Instance| {
-            named.contains(&replica.address) && named.iter().any(|other| self.names.collide(&replica.address, other))
-        };
-        let doubtful: Vec<LinkId> = group.replicas.values().filter(collides).map(|replica| replica.link).collect();
-        for link in doubtful {
-            self.look_up_again(link);
-        }
+        self.doubt_shared_addresses(group, &named);
         self.forget_twins(group, &named);
         for address in named {
             let is_known = group.replicas.values().any(|replica| self.names.same(&replica.address, &address));
@@ -184,6 +177,24 @@ impl Sentinel {
                 self.tell(Level::Notice, "+slave", group, &group.replicas[&name], "");
                 self.unsaved = true;
             }
+        }
+    }
+
+    /// Two connected replicas are not at one address: a lookup has had an outdated answer. Or they announce wrong names, which no lookup mends, so the
+    /// interval doubles each time.
+    pub(super) fn doubt_shared_addresses(&mut self, group: &Group, named: &[Address]) {
+        let mut doubtful = Vec::new();
+        for replica in group.replicas.values() {
+            let Some(link) = self.links.get_mut(&replica.link) else { continue };
+            let collides = named.contains(&replica.address)
+                && named.iter().any(|other| self.names.collide(&replica.address, other));
+            link.collisions = if collides { link.collisions.saturating_add(1) } else { 0 };
+            if link.collisions.is_power_of_two() {
+                doubtful.push(replica.link);
+            }
+        }
+        for link in doubtful {
+            self.look_up_again(link);
         }
     }
 

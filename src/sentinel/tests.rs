@@ -545,3 +545,15 @@ fn two_replicas_at_one_address_are_looked_up_again() {
     // Either answer may be the outdated one.
     assert!(!sentinel.links[&REPLICA].is_up() && !sentinel.links[&(REPLICA + 1)].is_up());
 }
+
+#[test]
+fn names_that_keep_one_address_are_looked_up_ever_more_rarely() {
+    let mut sentinel = with_inherited_address();
+    let named = ["cache-2", "cache-3"].map(|name| Address::new(name, 6379));
+    let looks_up = |_: &u32| {
+        named.iter().for_each(|address| sentinel.names.learn(&address.host, [10, 0, 0, 2].into()));
+        sentinel.with_group("group", |sentinel, group| sentinel.doubt_shared_addresses(group, &named));
+        sentinel.names.is_unknown("cache-2")
+    };
+    assert_eq!((1..20).filter(looks_up).collect::<Vec<_>>(), [1, 2, 4, 8, 16]);
+}
