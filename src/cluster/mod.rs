@@ -263,11 +263,17 @@ impl Cluster {
 
     /// Where this node is to replicate from.
     pub fn primary_address(&self) -> Option<PrimaryAddress> {
+        self.primary_endpoint().map(|(host, port)| PrimaryAddress { host: host.to_owned(), port })
+    }
+
+    /// Compares with [`Self::primary_address`] without allocating.
+    pub fn has_primary_at(&self, address: Option<&PrimaryAddress>) -> bool {
+        self.primary_endpoint() == address.map(|address| (address.host.as_str(), address.port))
+    }
+
+    fn primary_endpoint(&self) -> Option<(&str, u16)> {
         let primary = &self.table[self.myself().primary()?];
-        Some(PrimaryAddress {
-            host: primary.address.ip.clone(),
-            port: self.reachable_port(primary, self.config.tls_replication),
-        })
+        Some((&primary.address.ip, self.reachable_port(primary, self.config.tls_replication)))
     }
 
     pub fn reset_stats(&mut self) {

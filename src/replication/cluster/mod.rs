@@ -239,7 +239,7 @@ impl ClusterSide {
             (0..shards).for_each(|shard| io.post(shard, Message::Order(Order::Topology(topology.clone()))));
             self.topology = topology;
             self.unconfirmed = shards;
-        } else if !self.is_changing_role && self.primary != self.machine.primary_address() {
+        } else if !self.is_changing_role && !self.machine.has_primary_at(self.primary.as_ref()) {
             self.primary = self.machine.primary_address();
             self.is_changing_role = true;
             io.post(0, Message::Order(Order::ChangeRole { target: self.primary.clone(), reports: true }));
