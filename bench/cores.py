@@ -104,14 +104,25 @@ def loads():
 
 
 def hot():
-    for title, options in ("a hot key", "-c 20 -P 4 bitcount big:000000000001"), ("a heavy connection", f"-c 1 -P 100 {HEAVY}"):
+    disturbances = {
+        "a hot key": "-c 20 -P 4 bitcount big:000000000001",
+        "a hot key with cheap commands": "-c 50 -P 16 get key:000000000001",
+        "a hot key with commands of milliseconds": "-c 2 bitcount huge",
+        "a hot slot": "-c 20 -P 200 -r 10000 set {tag}__rand_int__ x",
+        "a connection with slow commands": f"-c 1 -P 100 {HEAVY}",
+        "a bulk load": "-c 1 -P 10000 -r 100000 set bulk:__rand_int__ x",
+    }
+    for title, options in disturbances.items():
         def measure(node, settle_s):
+            node.ask("setrange huge 50000000 x")
             alone = node.latencies(0.2)
             with load(options):
                 node.latencies(settle_s * 1.5)
+                before = node.info("total_commands_processed")
                 times = node.latencies(1)
-            return median(alone), median(times), times[len(times) * 99 // 100]
-        compare(f"others beside {title}", "p50 {:.2f} to {:.2f}, p99 {:.2f} ms", measure)
+                served = node.info("total_commands_processed") - before - len(times)
+            return median(alone), median(times), times[len(times) * 99 // 100], served / 1000
+        compare(f"others beside {title}", "p50 {:.2f} to {:.2f}, p99 {:.2f} ms, its rate {:.1f}k/s", measure)
 
 
 def moves():

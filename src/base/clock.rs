@@ -16,6 +16,10 @@ pub fn unix_us() -> u64 {
 /// A reading of a monotonic counter that costs a few nanoseconds: the CPU's time stamp counter where there is one.
 #[inline]
 pub fn ticks() -> u64 {
+    #[cfg(test)]
+    if let Some(ticks) = simulated::read() {
+        return ticks;
+    }
     #[cfg(target_arch = "x86_64")]
     {
         // SAFETY: RDTSC is available on every x86_64 CPU; it reads a register.
@@ -49,12 +53,42 @@ pub struct TickRate(f64);
 
 impl TickRate {
     pub fn measure() -> TickRate {
+        #[cfg(test)]
+        if simulated::read().is_some() {
+            return TickRate(1.0);
+        }
         TickRate(nanoseconds_per_tick())
+    }
+
+    /// The ticks of a duration.
+    pub fn ticks(self, nanoseconds: u64) -> u64 {
+        (nanoseconds as f64 / self.0) as u64
     }
 
     /// Nanoseconds between two readings; 0 if the counter went backwards (a thread that changed CPUs).
     #[inline]
     pub fn nanoseconds(self, from: u64, to: u64) -> u64 {
         (to.saturating_sub(from) as f64 * self.0) as u64
+    }
+}
+
+/// A tick counter for simulations, which must not depend on how fast they run.
+#[cfg(test)]
+pub mod simulated {
+    use std::cell::Cell;
+
+    thread_local! {
+        static NOW: Cell<u64> = const { Cell::new(0) };
+        static STEP: Cell<Option<u64>> = const { Cell::new(None) };
+    }
+
+    /// From now on, every reading on this thread takes so long.
+    pub fn set_step(nanoseconds: u64) {
+        STEP.set(Some(nanoseconds));
+    }
+
+    pub(super) fn read() -> Option<u64> {
+        NOW.set(NOW.get() + STEP.get()?);
+        Some(NOW.get())
     }
 }

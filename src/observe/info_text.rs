@@ -413,7 +413,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
             text,
             "shard{index}:slots={},keys={},expires={},connections={},used_memory={},commands={},ops_per_sec={},\
              remote_commands_sent={},remote_commands_executed={},messages_sent={},batches_sent={},\
-             connections_moved_in={},connection_moves_cancelled={},\
+             connections_moved_in={},connection_moves_cancelled={},heavy_slices={},\
              ticks={},ring_enters={},parks={},wakeups_sent={},transactions={},transactions_refused={},\
              transactions_waited={},lock_waits={},locks={},watched_keys={},net_input_bytes={},net_output_bytes={},\
              snapshot_walked_segments={},snapshot_forced_keys={},snapshot_bytes={},\
@@ -431,6 +431,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
             counters.batches_sent,
             counters.connections_moved_in,
             counters.connection_moves_cancelled,
+            counters.heavy_slices,
             counters.ticks,
             counters.ring_enters,
             counters.parks,

@@ -82,6 +82,8 @@ counters! {
     /// Connections that came from another core, and moves away from this one that were called off.
     connections_moved_in,
     connection_moves_cancelled,
+    /// Time slices given to heavy clients that had to wait.
+    heavy_slices,
     /// Of snapshots: segments that were written down by the walk, keys before it as they were about to change, and bytes of records.
     snapshot_walked_segments,
     snapshot_forced_keys,

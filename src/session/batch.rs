@@ -31,6 +31,8 @@ pub struct Origin {
     pub tracks: bool,
     /// Whether it comes from this node's primary.
     pub applied: bool,
+    /// Whether commands of light clients may overtake it.
+    pub heavy: bool,
     pub routing: Routing,
 }
 
@@ -151,6 +153,17 @@ impl Batch {
         self.data.len() + spans + self.bigs.iter().map(Bytes::len).sum::<usize>()
     }
 
+    /// Heavy and light clients never share a batch.
+    #[inline]
+    pub fn is_heavy(&self) -> bool {
+        self.requests.first().is_some_and(|request| request.origin.heavy)
+    }
+
+    /// Whether every request has its response.
+    pub fn is_executed(&self) -> bool {
+        self.responses.len() == self.requests.len()
+    }
+
     /// The arguments of a request.
     pub fn args(&self, request: &Request) -> Args<'_> {
         let data = &self.data[request.first_byte..request.first_byte + request.bytes as usize];
@@ -163,10 +176,20 @@ impl Batch {
 
     /// Executes requests, those before them having been executed, with `execute`, which writes one reply and says how it went.
     pub fn execute(&mut self, which: Range<usize>, mut execute: impl FnMut(&Request, &Args<'_>, &mut Out) -> Response) {
+        self.execute_while(which, |request, args, out| Some(execute(request, args, out)));
+    }
+
+    /// The same, but stops before the first request for which `execute` returns `None`.
+    pub fn execute_while(
+        &mut self,
+        which: Range<usize>,
+        mut execute: impl FnMut(&Request, &Args<'_>, &mut Out) -> Option<Response>,
+    ) {
         let mut replies = std::mem::take(&mut self.replies);
         let mut responses = std::mem::take(&mut self.responses);
         for request in &self.requests[which] {
-            responses.push(execute(request, &self.args(request), &mut replies));
+            let Some(response) = execute(request, &self.args(request), &mut replies) else { break };
+            responses.push(response);
         }
         self.replies = replies;
         self.responses = responses;
@@ -209,6 +232,7 @@ mod tests {
             tracks: false,
             routing: Routing::default(),
             applied: false,
+            heavy: false,
         };
         let frames: [&[u8]; 2] = [b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2\r\n12\r\n", b"*2\r\n$3\r\nGET\r\n$1\r\nb\r\n"];
         let mut large = OwnedArgs::from_iter(["SET", "c"]);

@@ -8,7 +8,9 @@ use super::batch::Origin;
 use super::limits::{REPLIES_WAITING, REQUESTED_BYTES};
 use super::multi::{Multi, Running};
 use super::placement::Placement;
+use super::query_buffer::QueryBuffer;
 use super::reply_queue::Replies;
+use super::usage::Usage;
 use super::{Routing, Session};
 use crate::acl::Users;
 use crate::base::memory::Uncounted;
@@ -29,7 +31,7 @@ use crate::transaction::watch::{WatchList, Watched};
 pub struct Input {
     pub parser: Parser,
     /// Bytes of an incomplete command, or of commands that wait for the client to go on.
-    pub bytes: Vec<u8>,
+    pub bytes: QueryBuffer,
     /// The command at the front of `bytes` is parsed already and this long.
     pub parsed: Option<usize>,
     /// The client sends no more.
@@ -75,6 +77,8 @@ impl PauseReason {
     pub const STREAM: PauseReason = PauseReason(1 << 12);
     /// It is about to move to another core.
     pub const MOVING: PauseReason = PauseReason(1 << 13);
+    /// It is heavy, and waits for a time slice.
+    pub const SLICE: PauseReason = PauseReason(1 << 14);
     /// A command is at work that has not answered yet.
     pub const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
 
@@ -127,6 +131,7 @@ pub struct Traffic {
     pub received_bytes: u64,
     pub sent_bytes: u64,
     pub commands: u64,
+    pub usage: Usage,
 }
 
 /// MULTI and WATCH of a client.
@@ -313,6 +318,13 @@ impl Client {
         }
     }
 
+    /// Whether its commands give way to those of other clients. Never for a primary's stream, nor with tracking: an invalidation could overtake the reply
+    /// to a read whose batch was interrupted.
+    #[inline]
+    pub fn is_heavy(&self) -> bool {
+        self.traffic.usage.is_heavy() && !self.session.modes.applies && self.tracking.is_none()
+    }
+
     /// What its next command runs under, wherever that is.
     pub fn origin(&self) -> Origin {
         Origin {
@@ -324,6 +336,7 @@ impl Client {
             tracks: self.tracks,
             routing: self.routing,
             applied: self.session.modes.applies,
+            heavy: self.is_heavy(),
         }
     }
 

@@ -12,8 +12,10 @@ pub mod client;
 pub mod limits;
 pub mod multi;
 pub mod placement;
+pub mod query_buffer;
 pub mod reply_queue;
 pub mod table;
+pub mod usage;
 
 use std::rc::Rc;
 

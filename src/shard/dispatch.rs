@@ -6,6 +6,7 @@ use super::call::{Call, Route};
 use super::limits::{COMMANDS_A_TURN, MAX_STRING_BYTES, OUTPUT_A_TURN_BYTES};
 use super::lookahead::{Known, Lookahead};
 use super::{Shard, ShardIo};
+use crate::base::clock;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::sort::looks_elsewhere;
@@ -26,6 +27,15 @@ enum Stop {
     Rest,
     /// A large value begins behind that many bytes of the rest.
     Large { header: usize },
+}
+
+/// Where a client's turn ends.
+#[derive(Clone, Copy)]
+struct Turn {
+    /// Of [`Client::written_bytes`].
+    enough_bytes: usize,
+    /// In clock ticks; `u64::MAX` for a light client.
+    slice_end: u64,
 }
 
 /// What became of a command.
@@ -93,26 +103,15 @@ fn overtakes_none(client: &Client, command: &Command) -> bool {
         && !client.output.replies.await_data()
 }
 
-/// Keeps the unparsed rest. Of a large value only the header is kept; what follows it is returned.
-fn keep(kept: &mut Vec<u8>, rest: &[u8], stop: Stop) -> Option<Vec<u8>> {
-    match stop {
-        Stop::Rest => {
-            kept.extend_from_slice(rest);
-            None
-        }
-        Stop::Large { header } => {
-            kept.extend_from_slice(&rest[..header]);
-            Some(rest[header..].to_vec())
-        }
-    }
-}
-
 impl Shard {
     /// Takes bytes of a client and executes what they complete.
     pub(super) fn receive(&mut self, io: &mut ShardIo, connection: &mut Connection, data: &[u8]) {
         let mut data = data;
         if connection.client.paused_by.has(PauseReason::ENDING) {
             return;
+        }
+        if !data.is_empty() && !connection.client.paused_by.any() {
+            self.schedule_input(&mut connection.client);
         }
         if let Some(large) = connection.input.parser.large()
             && !large.is_full()
@@ -123,51 +122,73 @@ impl Shard {
                 return;
             }
         }
-        let rest_of_large = if connection.input.bytes.is_empty() {
-            let (consumed, stop) = self.run(io, connection, data);
-            keep(&mut connection.input.bytes, &data[consumed..], stop)
+        if connection.client.paused_by.any() {
+            return connection.input.bytes.append(data);
+        }
+        let mut stop = if connection.input.bytes.is_empty() {
+            let (consumed, stop) = self.run_turn(io, connection, data);
+            connection.input.bytes.append(&data[consumed..]);
+            stop
         } else {
-            connection.input.bytes.extend_from_slice(data);
-            if connection.client.paused_by.any() {
-                return;
-            }
-            let mut bytes = std::mem::take(&mut connection.input.bytes);
-            let (consumed, stop) = self.run(io, connection, &bytes);
-            if let Stop::Large { .. } = stop {
-                keep(&mut connection.input.bytes, &bytes[consumed..], stop)
-            } else {
-                bytes.drain(..consumed);
-                if bytes.is_empty() && bytes.capacity() > crate::shard::limits::KEEP_BUFFER_BYTES {
-                    bytes = Vec::new();
-                }
-                connection.input.bytes = bytes;
-                None
-            }
+            connection.input.bytes.append(data);
+            self.run_buffered(io, connection)
         };
-        // A large value has begun: what came with its header belongs to it.
-        if let Some(rest) = rest_of_large {
-            self.receive(io, connection, &rest);
+        // A large value has begun: what follows its header belongs to it.
+        while let Stop::Large { header } = stop
+            && let Some(large) = connection.input.parser.large()
+        {
+            let taken = large.fill(&connection.input.bytes[header..]);
+            connection.input.bytes.remove(header..header + taken);
+            stop = if large.is_full() { self.run_buffered(io, connection) } else { Stop::Rest };
         }
     }
 
-    /// Executes the commands in `bytes`; how many bytes they took.
-    fn run(&mut self, io: &mut ShardIo, connection: &mut Connection, bytes: &[u8]) -> (usize, Stop) {
+    fn run_buffered(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Stop {
+        let mut bytes = std::mem::take(&mut connection.input.bytes);
+        let (consumed, stop) = self.run_turn(io, connection, &bytes);
+        bytes.remove(0..consumed);
+        connection.input.bytes = bytes;
+        stop
+    }
+
+    /// Executes the commands in `bytes` and charges the client for their time; how many bytes they took.
+    fn run_turn(&mut self, io: &mut ShardIo, connection: &mut Connection, bytes: &[u8]) -> (usize, Stop) {
         self.metrics.begin_command();
+        let client = &mut connection.client;
+        let (began, is_heavy) = (self.metrics.command_began(), client.is_heavy());
+        if client.output.replies.is_empty() && client.output.ready.is_empty() {
+            client.output.pipeline_began_ms = Some(self.now_ms);
+        } else if !is_heavy {
+            client.output.pipeline_began_ms = None;
+        }
+        let slice_end = if is_heavy { self.slice_end() } else { u64::MAX };
+        let turn = Turn { enough_bytes: client.written_bytes() + OUTPUT_A_TURN_BYTES, slice_end };
+        let stopped = self.run(io, connection, bytes, turn);
+        let nanoseconds = self.metrics.nanoseconds_since(began);
+        connection.client.traffic.usage.add(nanoseconds);
+        if is_heavy {
+            self.fairness.charge(nanoseconds);
+        }
+        stopped
+    }
+
+    fn run(&mut self, io: &mut ShardIo, connection: &mut Connection, bytes: &[u8], turn: Turn) -> (usize, Stop) {
         let Connection { input: Input { parser, parsed, .. }, client } = connection;
-        let is_answered = client.output.replies.is_empty() && client.output.ready.is_empty();
-        client.output.pipeline_began_ms = is_answered.then_some(self.now_ms);
         let mut at = 0;
         let mut commands = 0;
-        let enough = client.written_bytes() + OUTPUT_A_TURN_BYTES;
         let mut limits = self.request_limits(client);
         while !client.paused_by.any() {
             let rest = &bytes[at..];
+            if turn.slice_end < u64::MAX && commands > 0 && !rest.is_empty() && clock::ticks() > turn.slice_end {
+                self.fairness.enqueue(client);
+                break;
+            }
             if parsed.is_none() && client.session.is_authenticated() && parser.is_idle() {
-                let (length, count) = self.run_ahead(io, client, rest, &limits, enough);
+                let (length, count) = self.run_ahead(io, client, rest, &limits, turn);
                 at += length;
                 commands += count;
                 if count > 0 {
-                    self.end_turn(client, commands, enough);
+                    self.end_turn(client, commands, turn.enough_bytes);
                     continue;
                 }
                 if client.paused_by.any() {
@@ -206,24 +227,28 @@ impl Shard {
             }
             commands += 1;
             client.traffic.commands += 1;
-            self.end_turn(client, commands, enough);
+            self.end_turn(client, commands, turn.enough_bytes);
         }
         (at, Stop::Rest)
     }
 
-    /// Reads several commands ahead and executes them until `enough` is written: how many bytes and commands that were.
+    /// Reads several commands ahead and executes them until the turn ends: how many bytes and commands that were.
     fn run_ahead(
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
         bytes: &[u8],
         limits: &Limits,
-        enough: usize,
+        turn: Turn,
     ) -> (usize, usize) {
         let mut ahead = self.dispatch.lookahead.take().unwrap_or_default();
         self.read_ahead(&mut ahead, client.session.database, bytes, limits);
         let (mut length, mut count) = (0, 0);
-        while count < ahead.len() && !client.paused_by.any() && client.written_bytes() <= enough {
+        while count < ahead.len()
+            && !client.paused_by.any()
+            && client.written_bytes() <= turn.enough_bytes
+            && self.metrics.command_began() <= turn.slice_end
+        {
             let (args, known) = ahead.get(count, bytes);
             if let Step::Wait = self.execute(io, client, &args, known) {
                 break;

@@ -1,7 +1,8 @@
-//! Commands of other cores that have come and may not run yet, as what follows from them could not leave this core.
+//! Commands of other cores that have come and may not run yet, as what follows from them could not leave this core, or as they wait for a time slice.
 //!
 //! Invariant: commands of one core run in the order in which they came. So while any wait, whatever comes of that core behind them waits too, single
-//! commands and MULTI blocks alike. Those of other cores go past them.
+//! commands and MULTI blocks alike. Those of other cores go past them. The one exception: a light batch overtakes a queue of only heavy ones, which
+//! are of other clients.
 //!
 //! The commands of one client wait apart while it does not read what it was answered ([`Unread`]).
 //!
@@ -18,57 +19,80 @@ use crate::session::batch::{Batch, Request};
 
 #[derive(Default)]
 pub struct HeldBack {
-    /// Each core with something here, and what: the one whose turn is next first.
-    ways: VecDeque<(ExecutorId, VecDeque<Box<Batch>>)>,
+    /// One for each core with something here: the one whose turn is next first.
+    queues: VecDeque<Queue>,
+    /// An empty one, kept for its memory.
+    spare: VecDeque<Box<Batch>>,
+}
+
+/// The batches of one core.
+pub struct Queue {
+    pub from: ExecutorId,
+    batches: VecDeque<Box<Batch>>,
+    /// How many of them are light.
+    light: usize,
+}
+
+impl Queue {
+    pub fn has_light(&self) -> bool {
+        self.light > 0
+    }
 }
 
 impl HeldBack {
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.ways.is_empty()
+        self.queues.is_empty()
     }
 
-    /// Takes in a batch that has come. `is_free`: what follows from it could leave. Given back, it is to run at once.
+    pub fn len(&self) -> usize {
+        self.queues.iter().map(|queue| queue.batches.len()).sum()
+    }
+
+    /// Takes in a batch that has come. `is_free`: nothing but order keeps it from running. Given back, it is to run at once.
     #[inline]
     pub fn arrive(&mut self, from: ExecutorId, batch: Box<Batch>, is_free: bool) -> Option<Box<Batch>> {
-        if is_free && (self.ways.is_empty() || self.way(from).is_none()) {
+        let is_in_the_way = |queue: &Queue| queue.from == from && (queue.has_light() || batch.is_heavy());
+        if is_free && !self.queues.iter().any(is_in_the_way) {
             return Some(batch);
         }
-        self.waiting(from).push_back(batch);
+        self.queue_for(from, &batch).push_back(batch);
         None
     }
 
     /// The cores that have something here.
     pub fn cores(&self) -> impl Iterator<Item = ExecutorId> {
-        self.ways.iter().map(|(from, _)| *from)
+        self.queues.iter().map(|queue| queue.from)
     }
 
     /// What has waited longest of the next core that `may` go on; then it is the others' turn.
-    pub fn take_next(&mut self, may: impl Fn(ExecutorId) -> bool) -> Option<(ExecutorId, Box<Batch>)> {
-        let next = self.cores().position(may)?;
-        let (from, mut batches) = self.ways.remove(next)?;
-        let batch = batches.pop_front()?;
-        if !batches.is_empty() {
-            self.ways.push_back((from, batches));
+    pub fn take_next(&mut self, may: impl Fn(&Queue) -> bool) -> Option<(ExecutorId, Box<Batch>)> {
+        let next = self.queues.iter().position(may)?;
+        let mut queue = self.queues.remove(next)?;
+        let (from, batch) = (queue.from, queue.batches.pop_front()?);
+        queue.light -= usize::from(!batch.is_heavy());
+        if queue.batches.is_empty() {
+            self.spare = queue.batches;
+        } else {
+            self.queues.push_back(queue);
         }
         Some((from, batch))
     }
 
     /// Takes in the rest of a batch that had begun to run: before whatever has come since.
     pub fn put_back(&mut self, from: ExecutorId, rest: Box<Batch>) {
-        self.waiting(from).push_front(rest);
+        self.queue_for(from, &rest).push_front(rest);
     }
 
-    fn way(&self, from: ExecutorId) -> Option<usize> {
-        self.cores().position(|core| core == from)
-    }
-
-    fn waiting(&mut self, from: ExecutorId) -> &mut VecDeque<Box<Batch>> {
-        let at = self.way(from).unwrap_or_else(|| {
-            self.ways.push_back((from, VecDeque::new()));
-            self.ways.len() - 1
+    /// Counts a batch, and returns where it is to wait.
+    fn queue_for(&mut self, from: ExecutorId, batch: &Batch) -> &mut VecDeque<Box<Batch>> {
+        let found = self.cores().position(|core| core == from);
+        let at = found.unwrap_or_else(|| {
+            self.queues.push_back(Queue { from, batches: std::mem::take(&mut self.spare), light: 0 });
+            self.queues.len() - 1
         });
-        &mut self.ways[at].1
+        self.queues[at].light += usize::from(!batch.is_heavy());
+        &mut self.queues[at].batches
     }
 }
 

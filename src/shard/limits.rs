@@ -11,12 +11,20 @@ pub const COMMANDS_A_TURN: usize = 4096;
 /// measured against [`OUTPUT_PAUSE_BYTES`] and `client-output-buffer-limit` before it has all been written.
 pub const OUTPUT_A_TURN_BYTES: usize = 1024 * 1024;
 
+/// Command time that all heavy clients of a core share in one tick. The command that passes it is finished; the rest waits.
+pub const SLICE_NS: u64 = 50_000;
+/// The same on a core that has served no light client for [`LIGHT_CLIENTS_SEEN_MS`]: fewer ticks cost less.
+pub const LONG_SLICE_NS: u64 = 500_000;
+pub const LIGHT_CLIENTS_SEEN_MS: u64 = 100;
+/// Slices that one heavy client has in a row, before it goes to the end of the run queue.
+pub const HEAVY_TURN_NS: u64 = 1_000_000;
+
 /// Commands in one batch to another core; a fuller one leaves before the end of the tick.
 pub const BATCH_COMMANDS: usize = 1024;
 /// Bytes of arguments in one batch, likewise.
 pub const BATCH_BYTES: usize = 1024 * 1024;
 
-/// How long the first replies to a pipeline wait for those from other cores, to share one send. Then they are sent alone.
+/// How long the first replies to a pipeline wait for those from other cores or the next slice, to share one send. Then they are sent alone.
 pub const COALESCE_MS: u64 = 2;
 /// Bytes of replies that may wait like that; more are sent at once.
 pub const COALESCE_BYTES: usize = 16 * 1024;

@@ -155,6 +155,11 @@ impl Metrics {
         self.command_began
     }
 
+    /// The clock ticks so long after the running command began.
+    pub fn ticks_from_command(&self, nanoseconds: u64) -> u64 {
+        self.command_began.saturating_add(self.rate.ticks(nanoseconds))
+    }
+
     /// The duration of the command that has just run, in nanoseconds. One reading of the clock ends a command and begins the next, so it includes parsing
     /// and routing.
     #[inline]

@@ -19,6 +19,7 @@ pub mod cluster;
 mod configuration;
 mod data;
 mod dispatch;
+mod fairness;
 pub mod fanout;
 mod gates;
 pub mod held_back;
@@ -84,6 +85,7 @@ pub struct Shard {
     transactions: transactions::Transactions,
     scripts: scripts::Scripts,
     clients: ClientTable,
+    fairness: fairness::Fairness,
     access: access::Access,
     moves: clients::moves::Moves,
     pauses: clients::pauses::Pauses,
@@ -169,6 +171,7 @@ impl Shard {
             scripts: scripts::Scripts::new(shared.scripts.clone(), &config),
             clients: Default::default(),
             access: access::Access::new(&config),
+            fairness: Default::default(),
             moves: Default::default(),
             pauses: Default::default(),
             pubsub: clients::publish::PubSub::new(id, shared.shards()),

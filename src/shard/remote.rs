@@ -2,7 +2,7 @@
 
 use super::call::{Call, Route};
 use super::dispatch::Step;
-use super::held_back::{HeldBack, Unread};
+use super::held_back::{HeldBack, Queue, Unread};
 use super::key_changes::Author;
 use super::limits::{
     BATCH_BYTES, BATCH_COMMANDS, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES, REPLIES_WAITING, REQUESTED_BYTES, UNTAKEN_ANSWERS,
@@ -23,8 +23,8 @@ use crate::transaction::locks::{Claims, Mode};
 
 /// Commands on their way between this core and the others.
 pub(super) struct Batches {
-    /// What leaves at the end of the tick, by core.
-    outgoing: Vec<Option<Box<Batch>>>,
+    /// What leaves at the end of the tick, by core: of light clients, then of heavy ones. In this order, as a client can become heavy within a tick.
+    outgoing: Vec<[Option<Box<Batch>>; 2]>,
     /// Empty ones, kept for their memory.
     #[allow(clippy::vec_box)] // they travel boxed
     spare: Vec<Box<Batch>>,
@@ -34,13 +34,13 @@ pub(super) struct Batches {
 
 impl Batches {
     pub(super) fn new(shards: usize) -> Batches {
-        let outgoing = (0..shards).map(|_| None).collect();
+        let outgoing = (0..shards).map(|_| [None, None]).collect();
         Batches { outgoing, spare: Vec::new(), held_back: HeldBack::default(), unread: Unread::default() }
     }
 
     /// No command waits here for its way or for its turn, but for those of clients that do not read.
     pub(super) fn are_still(&self) -> bool {
-        self.outgoing.iter().all(Option::is_none) && self.held_back.is_empty()
+        self.outgoing.iter().flatten().all(Option::is_none) && self.held_back.is_empty()
     }
 
     /// An empty batch.
@@ -55,6 +55,10 @@ impl Batches {
 
     pub(super) fn has_held_back(&self) -> bool {
         !self.held_back.is_empty()
+    }
+
+    pub(super) fn held_back_len(&self) -> usize {
+        self.held_back.len()
     }
 
     /// What waits for clients to read.
@@ -171,7 +175,8 @@ impl Shard {
     ) {
         let sequence = client.output.replies.wait(shard, client.output.muted);
         let origin = origin_of(client, call, sequence);
-        let batch = self.batches.outgoing[shard].get_or_insert_with(|| self.batches.spare.pop().unwrap_or_default());
+        let outgoing = &mut self.batches.outgoing[shard][usize::from(origin.heavy)];
+        let batch = outgoing.get_or_insert_with(|| self.batches.spare.pop().unwrap_or_default());
         client.output.replies.weigh(batch.push(origin, call.id, args, slot));
         self.metrics.stats.counters.remote_commands_sent += 1;
         if batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES {
@@ -184,7 +189,7 @@ impl Shard {
     }
 
     pub(super) fn post_batch(&mut self, io: &mut ShardIo, shard: usize) {
-        if let Some(batch) = self.batches.outgoing[shard].take() {
+        for batch in self.batches.outgoing[shard].iter_mut().filter_map(Option::take) {
             self.metrics.stats.counters.batches_sent += 1;
             io.post(shard, Message::Requests(batch));
         }
@@ -200,14 +205,30 @@ impl Shard {
         // Data commands stop by themselves when they have filled the memory.
         let may_wait = self.batches.has_held_back() || self.is_script(&batch);
         let is_free = self.may_run_others(io) && !(may_wait && self.is_full());
-        if let Some(batch) = self.batches.held_back.arrive(from, batch, is_free) {
-            self.run_requests(io, from, batch);
+        let is_free = is_free && (!batch.is_heavy() || self.may_run_heavy());
+        match self.batches.held_back.arrive(from, batch, is_free) {
+            Some(batch) if batch.is_heavy() => drop(self.run_in_slice(io, from, batch)),
+            Some(batch) => {
+                self.fairness.note_light_client();
+                self.run_requests(io, from, batch, u64::MAX);
+            }
+            None => {}
         }
     }
 
-    /// Executes what another core has sent; whether all of it had its turn.
-    pub(super) fn run_requests(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) -> bool {
-        self.metrics.stats.counters.remote_commands_executed += batch.requests.len() as u64;
+    fn run_in_slice(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) -> bool {
+        self.metrics.begin_command();
+        let began = self.metrics.command_began();
+        let is_done = self.run_requests(io, from, batch, self.slice_end());
+        self.fairness.charge(self.metrics.nanoseconds_since(began));
+        is_done
+    }
+
+    /// Executes what another core has sent, until the clock ticks `slice_end`; whether all of it had its turn.
+    fn run_requests(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>, slice_end: u64) -> bool {
+        if batch.responses.is_empty() {
+            self.metrics.stats.counters.remote_commands_executed += batch.requests.len() as u64;
+        }
         if batch.block.is_some() {
             self.run_whole(io, from, batch);
             return true;
@@ -216,7 +237,11 @@ impl Shard {
             self.on_script(io, from, batch);
             return true;
         }
-        let is_done = self.run_or_defer(io, from, &mut batch);
+        let is_done = self.run_or_defer(io, from, &mut batch, slice_end);
+        if !batch.is_executed() {
+            self.batches.held_back.put_back(from, batch);
+            return false;
+        }
         self.answer_batch(io, from, batch);
         is_done
     }
@@ -252,18 +277,18 @@ impl Shard {
         if is_block {
             self.data.begin_block(LogBlock::default());
         }
-        self.run_each(batch, |shard, request, args, out| shard.run_request(io, from, request, args, out));
+        self.run_each(batch, |shard, request, args, out| Some(shard.run_request(io, from, request, args, out)));
         if is_block {
             let block = self.data.log.leave_block();
             self.data.log.enter_block(block);
         }
     }
 
-    /// Executes another core's commands. One that meets a lock, which may be there since the command before it, or a pause, waits in a batch of
-    /// its own. Where the commands before have filled the memory, the rest waits for eviction; where they have been answered with much, for the next tick.
-    /// Whether there is no such rest.
-    fn run_or_defer(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch) -> bool {
+    /// Executes another core's commands, at least one, and stops at `slice_end`. Where the commands before have filled the memory, the rest waits for
+    /// eviction in another batch; where they have been answered with much, for the next tick. Whether there is no such rest.
+    fn run_or_defer(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch, slice_end: u64) -> bool {
         self.metrics.begin_command();
+        let slice_end = slice_end.max(self.metrics.command_began());
         let bytes_before = memory::thread_bytes();
         let mut rest: Option<Box<Batch>> = None;
         self.run_each(batch, |shard, request, args, out| {
@@ -272,30 +297,38 @@ impl Shard {
             if rest.is_some() || is_enough {
                 let rest = rest.get_or_insert_with(|| shard.batches.take());
                 rest.push(request.origin, request.command, args, request.slot);
-                return Response { end: out.end(), deferred: true, ..Response::default() };
+            } else if shard.metrics.command_began() > slice_end {
+                return None;
+            } else if !shard.defers(from, request, args) {
+                return Some(shard.run_request(io, from, request, args, out));
             }
-            if !shard.batches.unread.is_empty() && shard.batches.unread.take_in(from, request, args) {
-                return Response { end: out.end(), deferred: true, ..Response::default() };
-            }
-            let gates = shard.gates;
-            let pauses = gates.paused && shard.waits_for_pause(from, std::slice::from_ref(request));
-            if !pauses && (!gates.locks || shard.is_free(request.command, args)) {
-                return shard.run_request(io, from, request, args, out);
-            }
-            let mut waiting = shard.batches.take();
-            waiting.push(request.origin, request.command, args, request.slot);
-            if pauses {
-                shard.put_off(None, from, waiting);
-            } else {
-                shard.defer(from, waiting);
-            }
-            Response { end: out.end(), deferred: true, ..Response::default() }
+            Some(Response { end: out.end(), deferred: true, ..Response::default() })
         });
         let is_done = rest.is_none();
         if let Some(rest) = rest {
             self.batches.held_back.put_back(from, rest);
         }
         is_done
+    }
+
+    /// Lets a command wait in another batch if its client does not read, or if it meets a pause or a lock, which may be there since the command before it.
+    #[inline]
+    fn defers(&mut self, from: usize, request: &Request, args: &Args<'_>) -> bool {
+        if !self.batches.unread.is_empty() && self.batches.unread.take_in(from, request, args) {
+            return true;
+        }
+        let pauses = self.gates.paused && self.waits_for_pause(from, std::slice::from_ref(request));
+        if !pauses && (!self.gates.locks || self.is_free(request.command, args)) {
+            return false;
+        }
+        let mut waiting = self.batches.take();
+        waiting.push(request.origin, request.command, args, request.slot);
+        if pauses {
+            self.put_off(None, from, waiting);
+        } else {
+            self.defer(from, waiting);
+        }
+        true
     }
 
     /// Has other cores keep what a client has sent them, or go on with it, by how much waits for the client.
@@ -347,29 +380,40 @@ impl Shard {
         self.batches.held_back.cores().any(|from| takes_answers(io, from))
     }
 
-    /// Runs what was held back, as far as the way to all other cores is free, and until a batch has had its turn and is not done.
+    /// Runs what was held back and keeps light clients or a move of slots waiting, until a batch has had its turn and is not done.
     pub(super) fn run_held_back(&mut self, io: &mut ShardIo) {
-        while !self.is_outbox_full(io)
-            && !self.gates.behind
-            && !self.is_full()
-            && let Some((from, batch)) = self.batches.held_back.take_next(|from| takes_answers(io, from))
-        {
-            if !self.run_requests(io, from, batch) {
-                break;
-            }
-        }
+        let is_moving = self.gates.moving;
+        while let Some((from, batch)) = self.next_held_back(io, |queue| is_moving || queue.has_light())
+            && self.run_requests(io, from, batch, u64::MAX)
+        {}
     }
 
-    /// Runs the commands of a batch, some of which have their keys fetched at a time.
+    /// The same for the batches of heavy clients, until the slice ends.
+    pub(super) fn run_heavy_batches(&mut self, io: &mut ShardIo) {
+        while self.has_slice_left()
+            && let Some((from, batch)) = self.next_held_back(io, |queue| !queue.has_light())
+            && self.run_in_slice(io, from, batch)
+        {}
+    }
+
+    /// `None` also while what follows from commands could not leave.
+    fn next_held_back(&mut self, io: &ShardIo, is_due: impl Fn(&Queue) -> bool) -> Option<(usize, Box<Batch>)> {
+        if !self.batches.has_held_back() || self.is_outbox_full(io) || self.gates.behind || self.is_full() {
+            return None;
+        }
+        self.batches.held_back.take_next(|queue| is_due(queue) && takes_answers(io, queue.from))
+    }
+
+    /// Runs the commands of a batch that have no response yet, until `run` returns `None`. Some have their keys fetched at a time.
     fn run_each(
         &mut self,
         batch: &mut Batch,
-        mut run: impl FnMut(&mut Shard, &Request, &Args<'_>, &mut Out) -> Response,
+        mut run: impl FnMut(&mut Shard, &Request, &Args<'_>, &mut Out) -> Option<Response>,
     ) {
-        let mut done = 0;
-        while done < batch.requests.len() {
+        let mut done = batch.responses.len();
+        while done < batch.requests.len() && done == batch.responses.len() {
             let next = self.fetch_ahead(batch, done);
-            batch.execute(done..next, |request, args, out| run(self, request, args, out));
+            batch.execute_while(done..next, |request, args, out| run(self, request, args, out));
             done = next;
         }
     }
@@ -429,6 +473,9 @@ impl Shard {
 
     /// Hands another core's replies to the clients that wait for them.
     pub(super) fn deliver(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
+        if !batch.is_heavy() {
+            self.fairness.note_light_client();
+        }
         if let Some(block) = &batch.block {
             self.deliver_block(io, &batch, &block.verdict);
             return self.recycle(batch);
@@ -443,6 +490,7 @@ impl Shard {
             self.metrics.record(request.command, response);
             self.with_connection(request.origin.socket, |shard, connection| {
                 let client = &mut connection.client;
+                client.traffic.usage.add(response.nanoseconds);
                 if shard.metrics.observes(response.nanoseconds) {
                     let args = batch.args(request);
                     shard.observe(client, request.command, &args, response.nanoseconds, response.reply_bytes as usize);
@@ -494,6 +542,7 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
         touches: call.touches,
         tracks: call.tracks,
         applied: call.applied,
+        heavy: client.is_heavy(),
         routing: call.routing,
     }
 }

@@ -3,12 +3,14 @@
 //!
 //! `BASALT_SIM_HISTORIES` (2000) says how many random histories there are, of which each test runs its share; `BASALT_TEST_SEED` repeats one.
 
+mod fairness;
 mod history;
 mod own_expiries;
 mod readers;
 mod replica;
 mod scripts;
 mod shards;
+mod slot_moves;
 mod transactions;
 mod world;
 

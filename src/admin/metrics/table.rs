@@ -313,6 +313,7 @@ pub const LINES: &[Lines] = &[
             counter("remote_commands_executed", "basalt_core_hops_received_total"),
             counter("connections_moved_in", "basalt_core_connections_moved_in_total"),
             counter("connection_moves_cancelled", "basalt_core_connection_moves_cancelled_total"),
+            counter("heavy_slices", "basalt_core_heavy_slices_total"),
             counter("commands", "basalt_core_commands_total"),
             counter("messages_sent", "basalt_core_messages_sent_total"),
             counter("batches_sent", "basalt_core_batches_sent_total"),

@@ -616,6 +616,7 @@ pub fn origin(number: u32, database: u16) -> Origin {
         tracks: false,
         routing: Default::default(),
         applied: true,
+        heavy: false,
     }
 }
 

@@ -182,7 +182,7 @@ impl Shard {
     fn regulate(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Fate {
         let Connection { input, client } = connection;
         if client.paused_by.has(PauseReason::ENDING) {
-            input.bytes = Vec::new();
+            input.bytes.free();
         }
         let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
         let held = input.parser.unread_bytes(&input.bytes) + queued;
@@ -297,6 +297,9 @@ impl Shard {
 
     /// Ends the tick: replies and batches leave, those who waited go on.
     pub fn end_tick(&mut self, io: &mut ShardIo) {
+        if self.has_heavy_work() {
+            self.run_heavy_work(io);
+        }
         if self.gates.memory_limit {
             self.share_eviction(io);
         }
@@ -348,13 +351,14 @@ impl Shard {
         }
         debug_assert!(self.data.is_log_closed(), "something was written behind the end of the tick's batch");
         self.metrics.end_tick();
-        if self.clients.has_runnable() {
+        if self.clients.has_runnable() || self.fairness.has_queued() {
             io.tick_again();
         }
     }
 
     /// Those whose turn it is in this tick.
     pub fn resume_waiting(&mut self, io: &mut ShardIo) {
+        self.fairness.begin_tick(self.now_ms);
         let looks_for_stream = self.rest_late_reads(io);
         // A task may have ended a pause.
         self.go_on_after_pause(io);
@@ -469,13 +473,14 @@ impl Shard {
         Fate::Keep
     }
 
-    /// Whether the replies that are ready wait for those from other cores: a second send costs more than all hops of a short pipeline.
-    /// A client that sends more before it has its replies is not delayed, since its queue may never run empty.
+    /// Whether the replies that are ready wait for those from other cores or the next slice: a second send costs more than all hops of a short pipeline.
+    /// A light client that sends more before it has its replies is not delayed, since its queue may never run empty.
     #[inline]
     fn awaits_rest_of_pipeline(&self, client: &Client) -> bool {
         let output = &client.output;
-        output.replies.await_data()
-            && !client.paused_by.any()
+        let is_more_coming =
+            if client.paused_by.any() { self.fairness.is_next(client.socket) } else { output.replies.await_data() };
+        is_more_coming
             && output.ready.len() <= COALESCE_BYTES
             && output.pipeline_began_ms.is_some_and(|began| self.now_ms.abs_diff(began) < COALESCE_MS)
     }
@@ -560,7 +565,7 @@ impl Shard {
                 io.shed(client.socket);
                 client.output.replies.shed();
                 if input.bytes.is_empty() {
-                    input.bytes = Vec::new();
+                    input.bytes.free();
                 }
             }
             // Soft limits run out without any event of the client's own.

@@ -40,7 +40,7 @@ impl Shard {
             connected_ms: client.about.connected_ms,
             capabilities,
             request,
-            rest: std::mem::take(&mut input.bytes),
+            rest: std::mem::take(&mut input.bytes).to_vec(),
         };
         io.post(self.shared.shards(), Message::Handover(Box::new(handover)));
     }

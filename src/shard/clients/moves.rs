@@ -167,6 +167,7 @@ impl Shard {
     fn begin_move(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId) {
         let Some(Connection { client, .. }) = self.clients.get_mut(socket) else { return };
         client.paused_by.add(PauseReason::MOVING);
+        self.fairness.dequeue(client);
         client.placement.moved_ms = self.now_ms;
         self.moves.departures.push(Departure { socket, to, began: Instant::now(), stalled_since: None });
         io.stop_receiving(socket);

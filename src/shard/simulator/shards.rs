@@ -9,6 +9,7 @@ use std::io::Write;
 
 use super::world::{Peer, World};
 use super::{Deaths, Seed, number_from, seeds};
+use crate::base::clock;
 use crate::base::memory;
 use crate::keyspace::Dice;
 use crate::session::limits::SWEEP_PARTS;
@@ -17,9 +18,6 @@ use crate::shard::limits::COALESCE_MS;
 use crate::shard::limits::{OUTPUT_PAUSE_BYTES, REPLIES_WAITING};
 use crate::slots::SlotMap;
 
-#[path = "slot_moves.rs"]
-mod slot_moves;
-
 /// A key of that core of two.
 pub(super) fn key(core: usize, name: &str) -> String {
     let keys = (0..).map(|n| format!("{name}{n}"));
@@ -27,14 +25,14 @@ pub(super) fn key(core: usize, name: &str) -> String {
 }
 
 /// A world of two cores with a key of each, and a client of the first that holds both keys in a block which waits for a task.
-struct Held {
-    world: World,
-    keys: [String; 2],
-    holder: Peer,
+pub(super) struct Held {
+    pub world: World,
+    pub keys: [String; 2],
+    pub holder: Peer,
 }
 
 impl Held {
-    fn by(commands: impl Fn(&[String; 2]) -> String) -> Held {
+    pub fn by(commands: impl Fn(&[String; 2]) -> String) -> Held {
         let mut world = World::new(2);
         let keys = [key(0, "k"), key(1, "k")];
         let holder = world.connect(0);
@@ -48,7 +46,7 @@ impl Held {
     }
 }
 
-fn write_both(keys: &[String; 2]) -> String {
+pub(super) fn write_both(keys: &[String; 2]) -> String {
     format!("SET {} block\nSET {} block", keys[0], keys[1])
 }
 
@@ -732,7 +730,11 @@ fn random_histories_of_shards() {
         let kill_every = [0, 0, 100, 20][dice.below(4)];
         let names = (0..CLIENTS).collect();
         let mut play = Play { world, dice, peers, names, pushed: CLIENTS, demoted: false, kill_every };
-        for _ in 0..STEPS {
+        for step in 0..STEPS {
+            // Clients become heavy and light again.
+            if seed % 2 == 1 && step % 10 == 0 {
+                clock::simulated::set_step([0, 0, 1_000, 20_000, 1_000_000][play.dice.below(5)]);
+            }
             play.step();
         }
         moves += play.end();

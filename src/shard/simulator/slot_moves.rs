@@ -1,6 +1,6 @@
 //! Slots that change their core under those who wait for their keys, watch them or have read them.
 
-use super::{Held, key, write_both};
+use super::shards::{Held, key, write_both};
 use crate::config::Permission;
 use crate::shard::simulator::world::{Peer, World};
 

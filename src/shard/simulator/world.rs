@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::commands::lookup::Commands;
 use crate::config::{Config, MaxmemoryPolicy};
@@ -48,6 +49,7 @@ pub struct World {
 
 impl World {
     pub fn new(shards: usize) -> World {
+        clock::simulated::set_step(0);
         let shared = Arc::new(Shared::new(shards, random_hex(), false));
         let commands = Arc::new(Commands::new());
         let mut config = Config::default();
@@ -154,6 +156,7 @@ impl World {
         let executors = self.cores.len() + 1;
         let moved = self.with(core, |shard, io| {
             let mut moved = shard.clients.has_runnable();
+            let before = shard.metrics.command_began();
             shard.resume_waiting(io);
             for from in (0..executors).filter(|from| *from != core) {
                 for _ in 0..most() {
@@ -164,7 +167,7 @@ impl World {
             }
             shard.end_tick(io);
             testing::flush(io);
-            moved
+            moved || shard.metrics.command_began() != before || shard.fairness.has_queued()
         });
         self.take_log();
         moved

@@ -529,6 +529,7 @@ impl Shard {
             }
             for (request, response) in batch.requests.iter().zip(&batch.responses) {
                 let args = batch.args(request);
+                client.traffic.usage.add(response.nanoseconds);
                 if shard.metrics.observes(response.nanoseconds) {
                     shard.observe(client, request.command, &args, response.nanoseconds, response.reply_bytes as usize);
                 }

@@ -1,0 +1,60 @@
+//! Tells heavy clients from light ones by their command time.
+//!
+//! A burst is what a client sends until the node has executed all of it. A client is heavy while over a third of its recent bursts are long, and for the
+//! rest of a very long one. So a single slow command, or a thread that was preempted, makes nobody heavy.
+//!
+//! Invariant: a heavy client becomes light only between bursts, when none of its commands is under way.
+
+const LONG_BURST_NS: u64 = 40_000;
+const VERY_LONG_BURST_NS: u64 = 2_000_000;
+/// A long burst scores this much, and a short one costs 1.
+const LONG_BURST_SCORE: u8 = 2;
+const HEAVY_SCORE: u8 = 8;
+const MAX_SCORE: u8 = 12;
+
+#[derive(Default)]
+pub struct Usage {
+    burst_ns: u64,
+    score: u8,
+}
+
+impl Usage {
+    #[inline]
+    pub fn begin_burst(&mut self) {
+        let was_long = std::mem::take(&mut self.burst_ns) >= LONG_BURST_NS;
+        self.score =
+            if was_long { (self.score + LONG_BURST_SCORE).min(MAX_SCORE) } else { self.score.saturating_sub(1) };
+    }
+
+    #[inline]
+    pub fn add(&mut self, nanoseconds: u64) {
+        self.burst_ns = self.burst_ns.saturating_add(nanoseconds);
+    }
+
+    #[inline]
+    pub fn is_heavy(&self) -> bool {
+        (self.score >= HEAVY_SCORE) | (self.burst_ns >= VERY_LONG_BURST_NS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_repeated_long_bursts_make_a_client_heavy() {
+        let mut usage = Usage::default();
+        let mut is_heavy_after = |bursts: &[u64]| {
+            for nanoseconds in bursts {
+                usage.add(*nanoseconds);
+                usage.begin_burst();
+            }
+            usage.is_heavy()
+        };
+        assert!(!is_heavy_after(&[0, 0, u64::MAX].repeat(100)));
+        assert!(is_heavy_after(&[LONG_BURST_NS, 0].repeat(100)));
+        assert!(!is_heavy_after(&[LONG_BURST_NS - 1; 5]));
+        usage.add(VERY_LONG_BURST_NS);
+        assert!(usage.is_heavy());
+    }
+}

@@ -1,0 +1,159 @@
+//! Heavy clients ([`crate::session::usage`]) run in time slices, so that light ones do not wait behind their pipelines.
+//!
+//! All heavy work of a core shares one slice a tick: the input of its own clients, which waits in a run queue, and batches from other cores, which wait
+//! in [`super::held_back`].
+//!
+//! Guarantees
+//! - heavy clients delay a light one's command by about one slice on each core that it passes; a command, block or script is never interrupted
+//! - heavy work that waits has a slice at least every second tick, and a fifth to a half of a saturated core
+//! - a client is in the run queue exactly while it has [`PauseReason::SLICE`]
+
+use std::collections::VecDeque;
+
+use super::limits::{HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS};
+use super::{Shard, ShardIo};
+use crate::base::clock;
+use crate::runtime::SocketId;
+use crate::session::client::{Client, PauseReason};
+
+/// From this many waiting on, heavy work gets as much time as everything else on the core. Fewer get their part of that.
+const HEAVY_FOR_EQUAL_TIME: u64 = 4;
+
+#[derive(Default)]
+pub struct Fairness {
+    run_queue: VecDeque<SocketId>,
+    /// What the first in the run queue has used of its turn.
+    turn_ns: u64,
+    /// What is left of this tick's slice.
+    slice_ns: u64,
+    /// When the last slice ended, in clock ticks, if it left work waiting.
+    waiting_since: Option<u64>,
+    /// When a light client was last served, and whether that was in this tick.
+    light_seen_ms: u64,
+    has_served_light: bool,
+    /// The last tick has skipped its slice.
+    has_skipped: bool,
+    /// Alternates, so that neither kind of heavy work starves the other.
+    batches_first: bool,
+}
+
+impl Fairness {
+    pub fn begin_tick(&mut self, now_ms: u64) {
+        if std::mem::take(&mut self.has_served_light) {
+            self.light_seen_ms = now_ms;
+        }
+        let has_light_clients = now_ms.abs_diff(self.light_seen_ms) < LIGHT_CLIENTS_SEEN_MS;
+        self.slice_ns = if has_light_clients { SLICE_NS } else { LONG_SLICE_NS };
+    }
+
+    #[inline]
+    pub fn note_light_client(&mut self) {
+        self.has_served_light = true;
+    }
+
+    pub fn charge(&mut self, nanoseconds: u64) {
+        self.slice_ns = self.slice_ns.saturating_sub(nanoseconds);
+    }
+
+    pub fn has_queued(&self) -> bool {
+        !self.run_queue.is_empty()
+    }
+
+    /// Whether this client's turn goes on in the next slice.
+    #[inline]
+    pub fn is_next(&self, socket: SocketId) -> bool {
+        self.run_queue.front() == Some(&socket)
+    }
+
+    /// Makes a client wait for a slice. One whose turn it is keeps its place.
+    pub fn enqueue(&mut self, client: &mut Client) {
+        client.paused_by.add(PauseReason::SLICE);
+        if !self.is_next(client.socket) {
+            self.run_queue.push_back(client.socket);
+        }
+    }
+
+    /// For a client that is about to leave this core.
+    pub fn dequeue(&mut self, client: &mut Client) {
+        if client.paused_by.has(PauseReason::SLICE) {
+            client.paused_by.remove(PauseReason::SLICE);
+            self.run_queue.retain(|socket| *socket != client.socket);
+        }
+    }
+}
+
+impl Shard {
+    /// New input of a client that does not wait for anything.
+    #[inline]
+    pub(super) fn schedule_input(&mut self, client: &mut Client) {
+        if !client.output.queued && client.output.replies.is_empty() {
+            client.traffic.usage.begin_burst();
+        }
+        if !client.is_heavy() {
+            self.fairness.note_light_client();
+        } else if !self.may_run_heavy() {
+            self.fairness.enqueue(client);
+        }
+    }
+
+    /// Whether heavy work that arrives now need not wait.
+    pub(super) fn may_run_heavy(&self) -> bool {
+        self.fairness.slice_ns > 0 && !self.has_heavy_work()
+    }
+
+    #[inline]
+    pub(super) fn has_heavy_work(&self) -> bool {
+        self.fairness.has_queued() || self.batches.has_held_back()
+    }
+
+    /// When heavy work that begins with the current command is to stop, in clock ticks.
+    pub(super) fn slice_end(&self) -> u64 {
+        self.metrics.ticks_from_command(self.fairness.slice_ns)
+    }
+
+    /// Gives the rest of the tick's slice to the heavy work that waits.
+    pub(super) fn run_heavy_work(&mut self, io: &mut ShardIo) {
+        let fairness = &mut self.fairness;
+        // The replies to light clients leave first.
+        fairness.has_skipped = fairness.has_served_light && !fairness.has_skipped;
+        if !fairness.has_skipped {
+            let waiting = (fairness.run_queue.len() + self.batches.held_back_len()) as u64;
+            let waited_ns = fairness.waiting_since.map_or(0, |since| self.metrics.nanoseconds_since(since));
+            let share_ns = waited_ns / HEAVY_FOR_EQUAL_TIME * waiting.min(HEAVY_FOR_EQUAL_TIME);
+            fairness.slice_ns = fairness.slice_ns.max(share_ns);
+            fairness.batches_first ^= true;
+            if fairness.batches_first {
+                self.run_heavy_batches(io);
+            }
+            self.run_queued_clients(io);
+            self.run_heavy_batches(io);
+            self.metrics.stats.counters.heavy_slices += 1;
+            let is_cut_short = !self.has_slice_left() && self.has_heavy_work();
+            self.fairness.waiting_since = is_cut_short.then(clock::ticks);
+        }
+    }
+
+    pub(super) fn has_slice_left(&self) -> bool {
+        self.fairness.slice_ns > 0
+    }
+
+    fn run_queued_clients(&mut self, io: &mut ShardIo) {
+        while self.has_slice_left()
+            && let Some(&socket) = self.fairness.run_queue.front()
+        {
+            let began = clock::ticks();
+            self.serve(io, socket, |shard, io, connection| {
+                connection.client.paused_by.remove(PauseReason::SLICE);
+                shard.receive(io, connection, &[]);
+            });
+            let has_more = self.clients.get(socket).is_some_and(|client| client.paused_by.has(PauseReason::SLICE));
+            let fairness = &mut self.fairness;
+            fairness.turn_ns += self.metrics.nanoseconds_since(began);
+            if !has_more || fairness.turn_ns >= HEAVY_TURN_NS {
+                fairness.turn_ns = 0;
+                fairness.run_queue.pop_front();
+                fairness.run_queue.extend(has_more.then_some(socket));
+            }
+        }
+    }
+}

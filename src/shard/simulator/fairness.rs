@@ -1,0 +1,84 @@
+//! Heavy clients beside light ones, by a clock on which every command takes the same time.
+
+use super::shards::key;
+use super::world::{Peer, World};
+use crate::base::clock;
+use crate::shard::limits::SLICE_NS;
+use crate::types::dice::Dice;
+
+const COMMANDS_A_SLICE: u64 = 10;
+
+/// A client of core 0.
+fn heavy_client(world: &mut World) -> Peer {
+    clock::simulated::set_step(SLICE_NS / COMMANDS_A_SLICE);
+    let client = world.connect(0);
+    for _ in 0..10 {
+        world.send(client, &"GET none\n".repeat(20));
+        world.settle();
+    }
+    world.replies(client);
+    client
+}
+
+fn tick_all(world: &mut World) {
+    for core in 0..world.cores.len() {
+        world.tick(core, || usize::MAX);
+    }
+}
+
+fn numbers(replies: &str) -> Vec<u64> {
+    replies.split_whitespace().map(|reply| reply[1..].parse().expect("an integer")).collect()
+}
+
+#[test]
+fn a_light_client_overtakes_heavy_ones_and_does_not_starve_them() {
+    for owner in 0..2 {
+        let (mut world, key) = (World::new(2), key(owner, "counter"));
+        let (heavy, light) = ([(); 3].map(|()| heavy_client(&mut world)), world.connect(0));
+        // Slices are short only on cores that have seen a light client.
+        world.send(light, &format!("INCRBY {key} 0"));
+        world.settle();
+        let mut seen = numbers(&world.replies(light));
+        heavy.iter().for_each(|client| world.send(*client, &format!("INCR {key}\n").repeat(300)));
+        while seen.last() != Some(&900) {
+            assert!(seen.len() < 900, "starved: {seen:?}");
+            world.send(light, &format!("INCRBY {key} 0"));
+            (0..=owner).for_each(|_| tick_all(&mut world));
+            seen.extend(numbers(&world.answer(light).expect("as few ticks as on an idle node")));
+        }
+        assert!(seen.windows(2).all(|pair| pair[1] - pair[0] <= 3 * COMMANDS_A_SLICE), "{seen:?}");
+        world.settle();
+        assert_eq!(heavy.map(|client| numbers(&world.replies(client)).len()), [300; 3]);
+    }
+}
+
+#[test]
+fn heavy_clients_take_turns() {
+    let mut world = World::new(1);
+    let [long, short] = [(); 2].map(|()| heavy_client(&mut world));
+    world.send(long, &"INCR counter\n".repeat(2000));
+    world.send(short, "INCR counter");
+    world.settle();
+    assert!(numbers(&world.replies(short))[0] < 300);
+}
+
+#[test]
+fn commands_stay_in_order_while_a_client_becomes_heavy_and_light() {
+    let (mut world, mut dice) = (World::new(2), Dice::new(1));
+    let (client, command) = (world.connect(0), format!("INCR {}\n", key(1, "counter")));
+    let mut sent = 0;
+    for _ in 0..5000 {
+        match dice.below(20) {
+            0 => clock::simulated::set_step([0, 0, 20_000, 1_000_000][dice.below(4)]),
+            1..5 => {
+                let count = 1 + dice.below(10);
+                world.send(client, &command.repeat(count));
+                sent += count as u64;
+            }
+            _ => drop(world.tick(dice.below(2), || dice.below(4))),
+        }
+    }
+    world.settle();
+    assert!(numbers(&world.replies(client)).into_iter().eq(1..=sent));
+    assert!(world.with(1, |shard, _| shard.metrics.stats.counters.heavy_slices) > 0);
+}
