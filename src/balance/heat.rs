@@ -4,13 +4,15 @@
 
 use std::ops::Range;
 
-use super::{Decision, OBSERVE_MS, PATIENCE, REGRET_MS, Sample, move_ms};
+use super::{Decision, PATIENCE, REGRET_MS, Sample, move_ms};
 use crate::slots::{SLOTS, SlotMap};
 
 /// Sampled commands per active core that complete a batch.
 const BATCH_PER_CORE: usize = 64;
 /// So does this much sampled time per active core, for commands that are few and slow.
 const BATCH_MICROS_PER_CORE: u64 = 200_000;
+/// The shortest time that a batch covers.
+const BATCH_MS: u64 = 300;
 /// Sampled commands that a batch holds. Further ones are dropped.
 const BATCH_LIMIT: usize = 16 * 1024;
 /// The share of heat that is taken to be even, so that slots without samples are spread too.
@@ -42,17 +44,23 @@ pub struct Heat {
 
 impl Heat {
     pub fn add(&mut self, sample: &Sample) {
-        // Thinned out evenly: the sample lists one core's clients after another's.
-        let stride = 1 + sample.heat.len() / (2 * BATCH_PER_CORE * sample.cores.len()).min(BATCH_LIMIT / 4);
-        for &(slot, micros) in sample.heat.iter().step_by(stride).take(BATCH_LIMIT - self.batch.len()) {
-            self.batch.push((slot, micros));
-            self.batch_micros += u64::from(micros);
+        // Thinned out by time, so that no slow command is lost among many quick ones.
+        let all_micros: u64 = sample.heat.iter().map(|(_, micros)| u64::from(*micros)).sum();
+        let period = 1 + all_micros / (2 * BATCH_PER_CORE * sample.active).min(BATCH_LIMIT / 4) as u64;
+        let mut due = 0;
+        for &(slot, micros) in &sample.heat {
+            due += u64::from(micros);
+            if due >= period && self.batch.len() < BATCH_LIMIT {
+                self.batch.push((slot, (due - due % period) as u32));
+                due %= period;
+            }
         }
+        self.batch_micros += all_micros;
         self.batch_ms += sample.elapsed_ms;
-        let active = sample.cores.len();
+        let active = sample.active;
         let is_enough = self.batch.len() >= (BATCH_PER_CORE * active).min(BATCH_LIMIT)
             || self.batch_micros >= BATCH_MICROS_PER_CORE * active as u64;
-        if is_enough && self.batch_ms >= OBSERVE_MS.max(PATIENCE * move_ms(sample.keys, 1)) {
+        if is_enough && self.batch_ms >= BATCH_MS.max(PATIENCE * move_ms(sample.keys, 1)) {
             self.older = std::mem::replace(&mut self.newer, Profile::new(std::mem::take(&mut self.batch)));
             (self.batch_ms, self.batch_micros, self.is_fresh) = (0, 0, true);
             let [older, newer] = [&self.older, &self.newer].map(|profile| profile.hot_slots(ISOLATING_CORES).pop());
@@ -65,9 +73,16 @@ impl Heat {
         }
     }
 
-    /// Whether commands on other slots wait behind one hot slot. More cores would not raise the throughput then, so no trial finds that out.
+    /// Whether commands on other slots wait behind one hot slot. More cores would not raise the throughput then, so the model does not ask for them.
     pub fn has_disturbing_slot(&self, now_ms: u64) -> bool {
         now_ms < self.disturbs_until_ms
+    }
+
+    /// The hottest slot's share of the command time, if it stands out from the noise and is still in use.
+    pub fn hottest_share(&self, sample: &Sample) -> f64 {
+        let hot = self.newer.hot_slots(BATCH_PER_CORE / 2);
+        let hottest = hot.first().filter(|hottest| sample.heat.iter().any(|(slot, _)| slot == *hottest));
+        hottest.map_or(0.0, |&slot| (self.newer.share(&(slot..slot + 1)) / (1.0 - EVEN_SHARE)).min(1.0))
     }
 
     /// The map for a new number of active cores: even, unless the heat calls for another.
@@ -78,18 +93,19 @@ impl Heat {
 
     /// Better borders between the same cores.
     pub fn rebalance(&mut self, sample: &Sample, current: &SlotMap) -> Option<Decision> {
-        let (active, rested_ms) = (sample.cores.len(), sample.now_ms.saturating_sub(self.moved_ms));
+        let (active, rested_ms) = (sample.active, sample.now_ms.saturating_sub(self.moved_ms));
         if !std::mem::take(&mut self.is_fresh) || rested_ms < self.rest_ms {
             return None;
         }
         let slots = self.improve(current, active)?;
         self.rest_ms =
-            if rested_ms < self.rest_ms + REGRET_MS { (2 * self.rest_ms).clamp(OBSERVE_MS, 5 * REGRET_MS) } else { 0 };
+            if rested_ms < self.rest_ms + REGRET_MS { (2 * self.rest_ms).clamp(BATCH_MS, 5 * REGRET_MS) } else { 0 };
         self.moved_ms = sample.now_ms;
         let [old, new] = [current, &slots].map(|map| 100.0 * self.newer.peak(map));
         Some(Decision {
             active,
             slots,
+            is_urgent: false,
             reason: format!("hot slots put {old:.0}% of the command time on one core and new borders {new:.0}%"),
         })
     }
@@ -115,10 +131,14 @@ struct Profile(Vec<(u16, f64)>);
 
 impl Profile {
     fn new(mut batch: Vec<(u16, u32)>) -> Profile {
-        batch.sort_unstable_by_key(|(slot, _)| *slot);
+        batch.sort_unstable_by_key(|(_, micros)| *micros);
+        let median = batch.get(batch.len() / 2).map_or(0, |(_, micros)| *micros);
+        batch.sort_unstable();
         let mut sum = 0.0;
         let sums = batch.chunk_by(|a, b| a.0 == b.0).map(|same| {
-            sum += same.iter().map(|(_, micros)| f64::from(*micros).max(1.0)).sum::<f64>();
+            // A slot's longest sample counts only as much as its second longest: the thread may have been preempted.
+            let most = same.iter().nth_back(1).map_or(0, |(_, micros)| *micros).max(median);
+            sum += same.iter().map(|(_, micros)| f64::from(*micros.min(&most))).sum::<f64>();
             (same[0].0, sum)
         });
         Profile(sums.collect())

@@ -1,83 +1,121 @@
-//! Estimates the load from noisy samples, and notices when it changes.
+//! What is measured, its average over noisy samples, and when it counts as another load.
 
 use std::fmt;
 
-use super::Sample;
-
-/// Samples after which older ones fade out of the averages.
-const MEMORY: f64 = 50.0;
-/// The relative noise of one sample that is assumed until samples show otherwise.
-const NOISE: f64 = 0.15;
-/// Ratio between two throughputs, beyond their noise, from which they are different loads.
-const DIFFERENT: f64 = 1.2;
-/// A step is so many samples in a row that are off the average by this ratio.
+/// The time after which samples fade out of the averages.
+const MEMORY_MS: u64 = 2_000;
+/// Ratio from which a difference between two figures is not noise.
+const DIFFERENT: f64 = 1.6;
+/// So many samples in a row that differ from the average are a new load. Nothing is decided on fewer.
 const STEP_SAMPLES: u32 = 3;
-const STEP: f64 = 1.6;
-/// CPU share below which the request rate is too erratic to show a step.
+/// A load has receded when its throughput is below this share of what it was.
+const RECEDED: f64 = 0.75;
+/// From this age on a load is settled.
+pub const SETTLED_MS: u64 = 1_000;
+/// CPU share below which the figures are too erratic to show a new load.
 const IDLE: f64 = 0.1;
 
-/// Averages over the samples of a steady load.
-#[derive(Clone, Copy, Default)]
-pub struct Load {
-    /// Requests per second, and the relative standard error of that.
-    pub rate: f64,
-    pub error: f64,
-    /// CPU shares and run-queue waits, summed over the cores.
+/// What one core does in a second, or the sum over several.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CoreLoad {
+    /// Seconds on a processor, and waiting for one.
     pub busy: f64,
     pub waited: f64,
-    /// CPU share of the busiest core.
-    pub busiest: f64,
-    /// How long this load has lasted.
+    /// Commands of its own clients and of the primary's stream, and the seconds that they ran on any core.
+    pub commands: f64,
+    pub executing: f64,
+    /// Reads from clients.
+    pub reads: f64,
+    /// Commands sent to other cores, and the batches that carried them.
+    pub hops: f64,
+    pub batches: f64,
+    /// Times that it went to sleep.
+    pub parks: f64,
+    /// Connections in use, and those of them that wait for their turn or for another core at the end of the sample.
+    pub clients: f64,
+    pub queued: f64,
+}
+
+impl CoreLoad {
+    pub fn add(&mut self, other: &CoreLoad, weight: f64) {
+        self.busy += weight * other.busy;
+        self.waited += weight * other.waited;
+        self.commands += weight * other.commands;
+        self.executing += weight * other.executing;
+        self.reads += weight * other.reads;
+        self.hops += weight * other.hops;
+        self.batches += weight * other.batches;
+        self.parks += weight * other.parks;
+        self.clients += weight * other.clients;
+        self.queued += weight * other.queued;
+    }
+}
+
+/// About 100 ms of the node's work, during which no slot has moved.
+#[derive(Clone, Debug, Default)]
+pub struct Sample {
+    pub now_ms: u64,
+    pub elapsed_ms: u64,
+    pub active: usize,
+    /// The sum over the active cores.
+    pub total: CoreLoad,
+    /// Processors that the cores use or that are idle, if that was measured.
+    pub processors: Option<f64>,
+    /// Slot and microseconds of sampled commands. Slots may repeat.
+    pub heat: Vec<(u16, u32)>,
+    pub keys: usize,
+}
+
+/// The average of samples.
+#[derive(Clone, Copy, Default)]
+pub struct Load {
+    pub active: usize,
+    pub total: CoreLoad,
+    pub processors: Option<f64>,
+    /// How long it has lasted.
     pub age_ms: u64,
-    hop_rate: f64,
-    connections: f64,
-    rate_squared: f64,
     samples: u32,
 }
 
 impl Load {
-    pub fn resembles(&self, other: &Load) -> bool {
-        ratio(self.rate, other.rate) < DIFFERENT + 3.0 * self.error.hypot(other.error)
-            && ratio(self.connections, other.connections) < 2.0
+    /// Whether connections, pipeline depth and the cost of a command are alike. They depend little on the number of cores.
+    pub fn has_shape_of(&self, other: &Load) -> bool {
+        let (a, b) = (&self.total, &other.total);
+        is_near(a.clients + 1.0, b.clients + 1.0)
+            && is_near(a.commands * (b.reads + 1.0), b.commands * (a.reads + 1.0))
+            // Twice the tolerance: this one varies with the speed of the machine.
+            && is_near((a.executing * b.commands).sqrt(), (b.executing * a.commands).sqrt())
     }
 
-    /// More requests of about the same cost.
-    pub fn is_more_of(&self, other: &Load) -> bool {
-        self.rate > other.rate && ratio(self.rate * other.busy, other.rate * self.busy) < 2.0
+    /// Whether this is the other load, or more of it.
+    pub fn covers(&self, other: &Load) -> bool {
+        self.has_shape_of(other) && self.total.commands > RECEDED * other.total.commands
+    }
+
+    pub fn is_settled(&self) -> bool {
+        self.age_ms > SETTLED_MS
     }
 
     fn add(&mut self, sample: &Sample) {
-        let per_second = 1000.0 / sample.elapsed_ms as f64;
-        let mut new = Load::default();
-        for core in &sample.cores {
-            new.rate += core.commands as f64 * per_second;
-            new.hop_rate += core.hops as f64 * per_second;
-            new.busy += core.busy;
-            new.waited += core.waited;
-            new.busiest = new.busiest.max(core.busy);
-            new.connections += core.connections as f64;
-        }
+        self.active = sample.active;
         self.samples = self.samples.saturating_add(1);
         self.age_ms += sample.elapsed_ms;
-        let count = f64::from(self.samples).min(MEMORY);
-        let blend = |mean: &mut f64, value: f64| *mean += (value - *mean) / count;
-        blend(&mut self.rate, new.rate);
-        blend(&mut self.rate_squared, new.rate * new.rate);
-        blend(&mut self.hop_rate, new.hop_rate);
-        blend(&mut self.busy, new.busy);
-        blend(&mut self.waited, new.waited);
-        blend(&mut self.busiest, new.busiest);
-        blend(&mut self.connections, new.connections);
-        // The assumed noise counts as two samples: a few that happen to agree prove little.
-        let variance = (self.rate_squared / (self.rate * self.rate).max(1.0) - 1.0).max(0.0);
-        self.error = ((variance * count + 2.0 * NOISE * NOISE) / (count + 1.0) / count).sqrt();
+        let weight = (sample.elapsed_ms as f64 / self.age_ms.min(MEMORY_MS) as f64).min(1.0);
+        let before = std::mem::take(&mut self.total);
+        self.total.add(&before, 1.0 - weight);
+        self.total.add(&sample.total, weight);
+        if let Some(new) = sample.processors {
+            let mean = self.processors.get_or_insert(new);
+            *mean += weight * (new - *mean);
+        }
     }
 }
 
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Load { rate, hop_rate, busy, waited, .. } = self;
-        write!(f, "{rate:.0} requests/s and {hop_rate:.0} hops/s use {busy:.2} processors and wait for {waited:.2}")
+        let CoreLoad { commands, clients, queued, busy, waited, .. } = self.total;
+        write!(f, "{commands:.0} requests/s of {clients:.0} clients with {queued:.0} queued ")?;
+        write!(f, "use {busy:.2} processors and wait for {waited:.2}")
     }
 }
 
@@ -85,40 +123,35 @@ impl fmt::Display for Load {
 #[derive(Default)]
 pub struct Window {
     steady: Load,
-    /// The latest samples, while they are far from `steady`.
+    /// The latest samples while they differ from `reference`, which is `steady` without them.
     outliers: Load,
-    total_ms: u64,
+    reference: Load,
 }
 
 impl Window {
-    pub fn add(&mut self, sample: &Sample) {
+    pub fn is_settled(&self) -> bool {
+        self.steady.is_settled() && self.outliers.samples == 0
+    }
+
+    /// Returns the load, unless it is too young or may just be changing.
+    pub fn add(&mut self, sample: &Sample) -> Option<Load> {
         let mut new = Load::default();
         new.add(sample);
-        let is_off =
-            ratio(new.rate, self.steady.rate) > STEP || (new.busiest - self.steady.busiest).abs() > 1.0 - 1.0 / STEP;
-        if is_off && new.busiest.max(self.steady.busiest) > IDLE {
-            self.outliers.add(sample);
-        } else {
-            self.outliers = Load::default();
-        }
-        self.total_ms += sample.elapsed_ms;
+        let old = &self.reference;
+        let is_alike = new.has_shape_of(old) && is_near(new.total.commands, old.total.commands);
         self.steady.add(sample);
-        if self.outliers.samples >= STEP_SAMPLES {
-            self.steady = std::mem::take(&mut self.outliers);
+        if !is_alike && old.samples > 0 && new.total.busy.max(old.total.busy) > IDLE {
+            self.outliers.add(sample);
+            if self.outliers.samples < STEP_SAMPLES {
+                return None;
+            }
+            self.steady = self.outliers;
         }
-    }
-
-    pub fn load(&self) -> Load {
-        self.steady
-    }
-
-    /// The time sampled since the last move.
-    pub fn total_ms(&self) -> u64 {
-        self.total_ms
+        (self.reference, self.outliers) = (self.steady, Load::default());
+        (self.steady.samples >= STEP_SAMPLES).then_some(self.steady)
     }
 }
 
-/// The larger by the smaller; defined for zero too.
-fn ratio(a: f64, b: f64) -> f64 {
-    (a.max(b) + 1.0) / (a.min(b) + 1.0)
+fn is_near(a: f64, b: f64) -> bool {
+    a.max(b) <= DIFFERENT * a.min(b)
 }

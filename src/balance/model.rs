@@ -1,136 +1,160 @@
-//! The steady state of a node under a load, for the simulator. `README.md` says which parts are measured.
+//! A queueing model that predicts the throughput on any number of cores from the load on the present number.
+//!
+//! Each client sends a pipeline (a *round*), waits for the replies, and is *away* for a while. By Little's law, clients = rounds per second × (time at
+//! the node + time away). More cores shorten only the time at the node. A load that does not wait for the node shows as a long time away.
+//!
+//! Only ratios of predictions are used, so the speed of the machine cancels out. `README.md` says where the coefficients come from.
 
-use crate::slots::{SLOTS, SlotMap};
+use super::load::{CoreLoad, Load};
 
-/// Processor seconds: a command, a read with its write, a wake-up, a command's hop, and a batch's way to another core and back.
-const COMMAND: f64 = 0.25e-6;
-const READ_WRITE: f64 = 10e-6;
-const WAKE_UP: f64 = 4e-6;
-const HOP: f64 = 0.35e-6;
-const BATCH: f64 = 2.5e-6;
-/// A client's processor seconds per round trip and per command.
-const CLIENT_ROUND: f64 = 12e-6;
-const CLIENT_COMMAND: f64 = 0.3e-6;
+/// Processor seconds for a read with its write, a wake-up, a batch to another core and back, and a command in it: where the fit starts.
+const COSTS: [f64; 4] = [8e-6, 7e-6, 1e-6, 0.1e-6];
+/// A stream that is not read from clients counts as pipelines of this depth.
+const DEEPEST_PIPELINE: f64 = 1000.0;
+/// The best number is the smallest that serves this share of the highest throughput, and then as many more as each add so much throughput and together
+/// leave the processor time per request within this ratio.
+const ENOUGH: f64 = 0.9;
+const ADDS: f64 = 1.004;
+const CHEAP: f64 = 1.035;
+/// Seconds that a client is away at least.
+const LEAST_AWAY: f64 = 15e-6;
+/// Ticks that a round spends at the node: unread, on its client's core, on the others, and back.
+const TICKS_A_ROUND: f64 = 4.0;
+/// The exponent that blends the time of a lone round with that of a long queue.
+const KNEE: f64 = 2.3;
+/// The exponent with which a time at the node above the predicted one is carried over to other numbers of cores.
+const TRUST: f64 = 0.6;
 
-pub const HOT_SLOT: u16 = 5000;
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Workload {
-    pub connections: usize,
-    pub pipeline: f64,
-    /// Requests per second of an open load; infinite for a closed loop.
-    pub offered: f64,
-    /// All connections come from one thread that shares the node's processors.
-    pub local_client: bool,
-    /// Other threads that always want a processor.
-    pub neighbours: usize,
-    /// The share of commands that go to [`HOT_SLOT`].
-    pub hot: f64,
+/// Times are seconds per round.
+pub struct Model {
+    clients: f64,
+    pipeline: f64,
+    executing: f64,
+    /// The hottest slot's share of `executing`.
+    hot: f64,
+    costs: [f64; 4],
+    away: f64,
+    /// The factor by which rounds on several cores are slower than processor time explains.
+    stall: f64,
 }
 
-#[derive(Default)]
-pub struct State {
-    pub rate: f64,
-    /// CPU share of each active core.
-    pub busy: Vec<f64>,
-    /// Run-queue wait per CPU time.
-    pub waiting: f64,
-}
-
-impl State {
-    /// Processor seconds per request.
-    pub fn cost(&self) -> f64 {
-        self.busy.iter().sum::<f64>() / self.rate
-    }
-}
-
-impl Workload {
-    pub fn closed(connections: usize, pipeline: u32) -> Workload {
-        Workload {
-            connections,
-            pipeline: pipeline.into(),
-            offered: f64::INFINITY,
-            local_client: false,
-            neighbours: 0,
-            hot: 0.0,
+impl Model {
+    /// `earlier` is the same load on other numbers of cores, which tells the costs apart.
+    pub fn fit(load: &Load, earlier: &[Load], hot: f64) -> Model {
+        let (total, rate) = (&load.total, rounds(&load.total));
+        let mut model = Model {
+            clients: total.clients.max(1.0),
+            pipeline: (total.commands / rate).max(1.0),
+            executing: executing(total) / rate,
+            hot,
+            costs: earlier.iter().chain([load]).fold(COSTS, |costs, load| fit_costs(costs, &load.total)),
+            away: 0.0,
+            stall: 1.0,
+        };
+        let present = model.clients_at_node(load);
+        model.away = (model.clients - present) / rate;
+        if load.active > 1 {
+            model.stall = (present / rate / model.time_at_node(load.active as f64, present)).max(1.0).powf(TRUST);
         }
+        model
     }
 
-    pub fn open(offered: f64) -> Workload {
-        Workload { offered, ..Workload::closed(2000, 1) }
+    /// The best number of cores up to `most` if clients came back `surge` times as soon, and the share by which `active` cores fall short of it in
+    /// throughput or in processor time per request.
+    pub fn best(&self, active: usize, most: usize, surge: f64) -> (usize, f64) {
+        let all: Vec<_> = (1..=most).map(|cores| self.predict(cores, surge)).collect();
+        let enough = ENOUGH * all.iter().map(|(rate, _)| *rate).fold(0.0, f64::max);
+        let fewest = all.iter().position(|(rate, _)| *rate >= enough).unwrap_or(0);
+        let is_cheap = |at: &usize| all[*at].1 <= CHEAP * all[fewest].1 && all[*at].0 > ADDS * all[at - 1].0;
+        let best = 1 + (fewest + 1..most).take_while(is_cheap).last().unwrap_or(fewest);
+        let [(rate, cost), (best_rate, best_cost)] = [active, best].map(|cores| self.predict(cores, surge));
+        (best, (1.0 - rate / best_rate).max(cost / best_cost - 1.0))
     }
 
-    /// The share of commands that each active core executes.
-    pub fn shares(&self, map: &SlotMap, active: usize) -> Vec<f64> {
-        let share = |core| {
-            let slots = map.slots_of(core);
-            (1.0 - self.hot) * slots.len() as f64 / f64::from(SLOTS)
-                + if slots.contains(&HOT_SLOT) { self.hot } else { 0.0 }
-        };
-        (0..active).map(share).collect()
+    /// Rounds per second, and the processor time of each.
+    fn predict(&self, cores: usize, surge: f64) -> (f64, f64) {
+        let (cores, away) = (cores as f64, self.away / surge);
+        let present = bisect(self.clients, |present| {
+            present * away < (self.clients - present) * self.time_at_node(cores, present)
+        });
+        let rate = self.clients / (away + self.time_at_node(cores, present));
+        // An event costs a wake-up if it finds its core asleep.
+        let batches = self.batches(cores, present);
+        let waking = (1.0 + batches + batches.min(1.0)) * self.costs[1];
+        let cost = (self.work(cores, present) + waking) / (1.0 + rate * waking / cores);
+        (rate, cost)
     }
 
-    /// The most even shares there could be, even if ranges did not have to be contiguous.
-    pub fn ideal_shares(&self, active: usize) -> Vec<f64> {
-        let hottest = self.hot.max(1.0 / active as f64);
-        (0..active).map(|core| if core == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 }).collect()
+    /// Those that were seen waiting, those being served, and those whose requests wait in the kernel. The weights are fitted.
+    fn clients_at_node(&self, load: &Load) -> f64 {
+        let (total, cores, rate) = (&load.total, load.active as f64, rounds(&load.total));
+        let local = (1.0 - total.hops / total.commands.max(1.0)).max(0.0).powf(self.pipeline);
+        let served = rate * (self.costs[0] + local * self.executing) + total.parks.min(rate) * self.costs[1];
+        let used = ((total.busy + total.waited) / cores / 0.99).min(0.9999);
+        let unread = 0.15 * cores * used * used / (1.0 - used) / (1.0 + 7.0 * total.batches / rate);
+        let most = (self.clients - rate * LEAST_AWAY).max(self.clients / 4.0);
+        (1.16 * total.queued + 0.8 * served + unread).min(most)
     }
 
-    /// Each core's work and events per round trip of one pipeline. Connections are spread evenly.
-    fn demands(&self, shares: &[f64]) -> Vec<(f64, f64)> {
-        let homes = self.connections.min(shares.len());
-        let reached = |share: &f64| 1.0 - (1.0 - share).powf(self.pipeline);
-        let all_reached: f64 = shares.iter().map(reached).sum();
-        // Connections that are served in the same tick share their batches.
-        let sharing = (self.connections as f64 / homes as f64).sqrt();
-        let demand = |(core, share): (usize, &f64)| {
-            let home = if core < homes { 1.0 / homes as f64 } else { 0.0 };
-            let hops = self.pipeline * (home * (1.0 - share) + (1.0 - home) * share);
-            let batches = home * (all_reached - reached(share)) + (1.0 - home) * reached(share);
-            let work =
-                home * READ_WRITE + self.pipeline * share * COMMAND + (hops * HOP + batches * BATCH / sharing) / 2.0;
-            (work, home + batches)
-        };
-        shares.iter().enumerate().map(demand).collect()
-    }
-
-    pub fn serve(&self, shares: &[f64], processors: usize) -> State {
-        let demands = self.demands(shares);
-        let bottleneck = demands.iter().map(|(work, _)| *work).fold(0.0, f64::max);
-        let client = CLIENT_ROUND + self.pipeline * CLIENT_COMMAND;
-        let local = if self.local_client { client } else { 0.0 };
-        let remote = 1.0 - 1.0 / shares.len() as f64;
-        let latency = client
-            + READ_WRITE
-            + 2.0 * WAKE_UP
-            + self.pipeline * (COMMAND + remote * HOP)
-            + remote * (BATCH + 2.0 * WAKE_UP);
-        // The smallest of three limits, with a rounded knee for queueing.
-        let limits = [bottleneck, local, latency / self.connections as f64];
-        let unhindered = limits.iter().map(|seconds| seconds.powi(4)).sum::<f64>().powf(-0.25);
-        // Batching: wake-ups fill the time that work leaves, and vanish at saturation. The factor 2 is chosen to make CPU share rise early.
-        let busy_at = |rounds: f64| {
-            demands
-                .iter()
-                .map(move |(work, events)| 1.0 - (1.0 - rounds * work) * (-2.0 * rounds * events * WAKE_UP).exp())
-        };
-        let offered = self.offered / self.pipeline;
-        let wanted = unhindered.min(offered);
-        let threads = busy_at(wanted).sum::<f64>() + wanted * local + self.neighbours as f64;
-        let speed = (processors as f64 / threads).min(1.0);
-        let rounds = (unhindered * speed).min(offered);
-        State {
-            rate: rounds * self.pipeline,
-            busy: busy_at(rounds / speed).map(|busy| busy * speed).collect(),
-            waiting: 1.0 / speed - 1.0,
+    /// How long a round takes while so many clients are at the node.
+    fn time_at_node(&self, cores: f64, present: f64) -> f64 {
+        let Model { pipeline, executing, hot, costs: [read_write, wake_up, _, hop], .. } = *self;
+        if cores == 1.0 {
+            return (read_write + executing + wake_up).max((read_write + executing) * present);
         }
+        // The client's core runs its part first. Then the others run theirs, and the one with the most commands ends last.
+        let longest = (1.0 / cores + (2.0 * (cores - 1.0).ln() / cores / pipeline).sqrt()).max(hot).max(1.0 / pipeline);
+        let wake_ups = 1.0 + 2.0 * (1.0 - cores.powf(-pipeline));
+        let crossing = self.work(cores, 0.0) - read_write - executing;
+        let alone =
+            read_write + wake_ups * wake_up + executing * (1.0 / cores + longest).min(1.0) + crossing * 2.0 / 3.0;
+        let queueing = present * (self.work(cores, present) / cores).max(hot * (executing + pipeline * hop / 3.0));
+        self.stall * (alone.powf(KNEE) + queueing.powf(KNEE)).powf(1.0 / KNEE)
     }
 
-    /// The best fixed number of cores: the least processor time per request among those within 5% of the highest throughput.
-    pub fn best(&self, processors: usize) -> State {
-        let all: Vec<State> =
-            (1..=processors).map(|active| self.serve(&self.ideal_shares(active), processors)).collect();
-        let most = all.iter().map(|state| state.rate).fold(0.0, f64::max);
-        all.into_iter().filter(|state| state.rate >= 0.95 * most).min_by(|a, b| a.cost().total_cmp(&b.cost())).unwrap()
+    /// Processor time without wake-ups.
+    fn work(&self, cores: f64, present: f64) -> f64 {
+        let [read_write, _, batch, hop] = self.costs;
+        read_write + self.executing + self.pipeline * (1.0 - 1.0 / cores) * hop + self.batches(cores, present) * batch
     }
+
+    /// One for each other core that has a key of the round. Rounds that are read in the same tick share them.
+    fn batches(&self, cores: f64, present: f64) -> f64 {
+        let together = 1.0 + (present - 1.0).max(0.0) / cores.min(self.clients) / TICKS_A_ROUND;
+        let commands = together * (self.pipeline * (1.0 - self.hot)).max(1.0);
+        (cores - 1.0) * (1.0 - (1.0 - 1.0 / cores).powf(commands)) / together
+    }
+}
+
+fn rounds(total: &CoreLoad) -> f64 {
+    total.reads.max(total.commands / DEEPEST_PIPELINE).max(1.0)
+}
+
+/// Commands are timed by the wall clock, so their time can exceed the processor's.
+fn executing(total: &CoreLoad) -> f64 {
+    total.executing.min(total.busy)
+}
+
+/// Adjusts the costs until they explain the time outside commands. The more of that time a cost stands for, the more it changes.
+fn fit_costs(mut costs: [f64; 4], total: &CoreLoad) -> [f64; 4] {
+    let counts = [rounds(total), total.parks, total.batches, total.hops];
+    // Beside slow commands the rest is lost in the error of their time.
+    let error = 0.05 * executing(total) + 1e-6;
+    for _ in 0..3 {
+        let times: [f64; 4] = std::array::from_fn(|at| costs[at] * counts[at]);
+        let ratio = (total.busy - executing(total) + error) / (times.iter().sum::<f64>() + error);
+        let largest = times.into_iter().fold(error, f64::max);
+        costs = std::array::from_fn(|at| costs[at] * ratio.powf(times[at] / largest));
+    }
+    costs
+}
+
+/// The number up to `high` at which `is_below` turns false.
+fn bisect(mut high: f64, is_below: impl Fn(f64) -> bool) -> f64 {
+    let mut low = high / 1e5;
+    for _ in 0..14 {
+        let middle = (low * high).sqrt();
+        if is_below(middle) { low = middle } else { high = middle }
+    }
+    high
 }

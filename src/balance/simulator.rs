@@ -1,23 +1,36 @@
-//! Runs the policy against the model, with seeded noise. `BALANCE_SEEDS=N` runs more seeds; `--nocapture` shows the scores and every miss.
+//! Runs the policy on simulated machines, with seeded noise. `BALANCE_CASES=N` scores so many random loads on each size of machine; `--nocapture` shows
+//! the scores and every miss.
 
-use super::model::{HOT_SLOT, State, Workload};
+use std::collections::HashMap;
+
+use super::machine::{Machine, State, Workload, log_uniform, uniform};
 use super::*;
 use crate::slots::SLOTS;
 use crate::types::dice::Dice;
 
 const ROUND_MS: u64 = 100;
+/// What the driver takes to spread the connections after a move.
+const SPREAD_MS: u64 = 80;
 const TEN_MINUTES_MS: u64 = 600_000;
+const HOT_SLOT: u16 = 5000;
+/// Relative standard deviations: of the machine's speed from sample to sample, of its drift, and of each counter by itself.
+const JITTER: f64 = 0.1;
+const DRIFT: f64 = 0.07;
+const COUNTING: f64 = 0.03;
+/// The part of the drift that is left after a round: it lasts about 10 s.
+const DRIFT_KEPT: f64 = 0.99;
 
 struct Node {
     balancer: Balancer,
+    machine: Machine,
+    states: HashMap<Vec<u64>, State>,
     dice: Dice,
-    /// Relative standard deviation of a sample.
-    noise: f64,
+    drift: f64,
     allowed: RangeInclusive<usize>,
     active: usize,
     map: SlotMap,
     keys: usize,
-    /// Sampled commands per round.
+    /// Sampled commands per round and core.
     heat_samples: usize,
     moves_fail: bool,
     now_ms: u64,
@@ -26,14 +39,15 @@ struct Node {
 
 impl Node {
     fn new(cores: usize, seed: u64) -> Node {
-        let mut dice = Dice::new(seed);
         Node {
             balancer: Balancer::default(),
-            noise: 0.1 + dice.below(101) as f64 / 1000.0,
-            dice,
+            machine: Machine::measured(cores),
+            states: HashMap::new(),
+            dice: Dice::new(seed),
+            drift: 0.0,
             allowed: 1..=cores,
             active: 1,
-            map: Heat::default().map(1, cores),
+            map: SlotMap::even_over(1, cores),
             keys: 10_000,
             heat_samples: 0,
             moves_fail: false,
@@ -43,143 +57,179 @@ impl Node {
     }
 
     fn fixed(cores: usize, seed: u64) -> Node {
-        Node {
-            allowed: cores..=cores,
-            active: cores,
-            map: SlotMap::even(cores),
-            heat_samples: 16 * cores,
-            ..Node::new(cores, seed)
-        }
+        let map = SlotMap::even(cores);
+        Node { allowed: cores..=cores, active: cores, map, heat_samples: 16, ..Node::new(cores, seed) }
     }
 
-    fn state(&self, load: Workload) -> State {
-        load.serve(&load.shares(&self.map, self.active), self.map.cores())
+    fn state(&mut self, load: Workload) -> State {
+        let share = |core| {
+            let slots = self.map.slots_of(core);
+            let hot = if slots.contains(&HOT_SLOT) { load.hot } else { 0.0 };
+            hot + (1.0 - load.hot) * slots.len() as f64 / f64::from(SLOTS)
+        };
+        let shares: Vec<f64> = (0..self.active).map(share).collect();
+        let serve = || self.machine.serve(load, &shares);
+        *self.states.entry(load.key(&shares)).or_insert_with(serve)
     }
 
-    /// Returns the mean throughput. Moves count as serving nothing.
+    /// Returns the mean throughput. Nothing is served while keys move.
     fn run(&mut self, load: Workload, duration_ms: u64) -> f64 {
-        let (start_ms, mut state, mut served) = (self.now_ms, self.state(load), 0.0);
+        let (start_ms, mut served) = (self.now_ms, 0.0);
         while self.now_ms < start_ms + duration_ms {
             self.now_ms += ROUND_MS;
-            served += state.rate * ROUND_MS as f64;
-            let sample = self.sample(load, &state);
+            let sample = self.sample(load);
+            served += sample.total.commands * ROUND_MS as f64;
             if let Some(decision) = self.balancer.decide(&sample, &self.map, self.allowed.clone()) {
                 self.carry_out(decision);
-                state = self.state(load);
+                served += sample.total.commands * SPREAD_MS as f64;
             }
         }
         served / (self.now_ms - start_ms) as f64
     }
 
-    /// A roughly normal factor around 1.
-    fn jitter(&mut self) -> f64 {
-        let [a, b, c, ..] = self.dice.roll().to_le_bytes();
-        1.0 + self.noise * (f64::from(a) + f64::from(b) + f64::from(c) - 382.5) / 128.0
+    /// Roughly normal.
+    fn noise(&mut self, deviation: f64) -> f64 {
+        deviation * 2.0 * ((0..3).map(|_| uniform(&mut self.dice)).sum::<f64>() - 1.5)
     }
 
     /// All cores get the same noise, so that it does not average out over many.
-    fn sample(&mut self, load: Workload, state: &State) -> Sample {
-        let commands = (state.rate * self.jitter()) as u64 * ROUND_MS / 1000;
-        let jitter = self.jitter();
-        let core = |busy: &f64| CoreLoad {
-            busy: (busy * jitter).min(1.0),
-            waited: busy * state.waiting,
-            commands: 0,
-            hops: 0,
-            connections: 0,
-        };
-        let mut cores: Vec<_> = state.busy.iter().map(core).collect();
-        (cores[0].commands, cores[0].connections) = (commands, load.connections);
+    fn sample(&mut self, load: Workload) -> Sample {
+        self.drift = DRIFT_KEPT * self.drift + self.noise(DRIFT * (1.0 - DRIFT_KEPT * DRIFT_KEPT).sqrt());
+        let speed = (self.drift + self.noise(JITTER)).exp();
+        // To a slower machine an open load is a higher one. In steps of 8%, so that few states are simulated.
+        let offered = (((load.offered / speed).ln() / 0.08).round() * 0.08).exp();
+        let State { mut total, idle } = self.state(Workload { offered, ..load });
+        for count in [&mut total.commands, &mut total.reads, &mut total.hops, &mut total.batches, &mut total.parks] {
+            *count *= speed * (1.0 + self.noise(COUNTING));
+        }
+        total.executing *= 1.0 + self.noise(COUNTING);
+        // Counted at one instant.
+        total.queued =
+            (total.queued + self.noise(total.queued.sqrt() / 2.0 + JITTER * total.queued)).clamp(0.0, total.clients);
+        // The kernel counts in steps of a tenth of a round.
+        let processors = Some(total.busy + (idle + self.noise(0.05 * (self.active as f64).sqrt())).max(0.0));
+        let count = self.heat_samples * self.active;
+        let micros = (total.executing * 1e3 * ROUND_MS as f64 / count as f64) as u32;
         let command = |_| {
-            let is_hot = (self.dice.below(1000) as f64) < 1000.0 * load.hot;
-            let slot = if is_hot { HOT_SLOT } else { self.dice.below(SLOTS.into()) as u16 };
+            let slot = if uniform(&mut self.dice) < load.hot { HOT_SLOT } else { self.dice.below(SLOTS.into()) as u16 };
             let is_preempted = self.dice.below(5000) == 0;
-            (slot, if is_preempted { 1000 } else { 40 })
+            (slot, micros + if is_preempted { 10_000 } else { 0 })
         };
+        let heat = (0..count).map(command).collect();
         Sample {
             now_ms: self.now_ms,
             elapsed_ms: ROUND_MS,
-            cores,
-            heat: (0..self.heat_samples).map(command).collect(),
+            active: self.active,
+            total,
+            processors,
+            heat,
             keys: self.keys,
         }
     }
 
-    fn carry_out(&mut self, Decision { active, slots, reason }: Decision) {
+    fn carry_out(&mut self, Decision { active, slots, reason, .. }: Decision) {
         assert!(self.allowed.contains(&active), "{reason}");
         assert!((0..self.map.cores()).all(|core| slots.slots_of(core).is_empty() == (core >= active)), "{reason}");
         let reached = if self.moves_fail { self.map.towards(&slots, 100) } else { slots };
         let shift = |core| u64::from(self.map.slots_of(core).end.abs_diff(reached.slots_of(core).end));
         let crossings = (0..reached.cores()).map(shift).sum::<u64>() * self.keys as u64 / u64::from(SLOTS);
-        self.now_ms += crossings / KEYS_PER_MS;
+        self.now_ms += crossings / KEYS_PER_MS + SPREAD_MS;
         self.active = reached.core_of(SLOTS - 1) + 1;
         self.map = reached;
         self.changes += 1;
         self.balancer.moved(self.now_ms, !self.moves_fail);
     }
 
-    /// How far throughput or processor time per request, whichever is worse, falls short of the best.
-    fn shortfall(&self, load: Workload, best: &State) -> f64 {
-        let state = self.state(load);
-        (1.0 - state.rate / best.rate).max(state.cost() / best.cost() - 1.0)
+    /// How far throughput and processor time per request fall short of the best.
+    fn shortfall(&mut self, load: Workload, best: &CoreLoad) -> [f64; 2] {
+        let total = self.state(load).total;
+        [1.0 - total.commands / best.commands, cost(&total) / cost(best) - 1.0]
     }
+}
+
+fn cost(total: &CoreLoad) -> f64 {
+    total.busy / total.commands
+}
+
+/// Fixed numbers of cores, at most an eighth apart, with the most even shares there could be if ranges did not have to be contiguous.
+fn fixed_numbers(machine: Machine, load: Workload) -> Vec<(usize, CoreLoad)> {
+    let serve = |active: usize| {
+        let hottest = load.hot.max(1.0 / active as f64);
+        let share = |core| if core == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };
+        (active, machine.serve(load, &(0..active).map(share).collect::<Vec<_>>()).total)
+    };
+    (1..=machine.processors)
+        .filter(|active| active % (active.next_power_of_two() / 16).max(1) == 0)
+        .map(serve)
+        .collect()
+}
+
+/// The least processor time per request among the numbers within 5% of the highest throughput.
+fn best(machine: Machine, load: Workload) -> (usize, CoreLoad) {
+    let all = fixed_numbers(machine, load);
+    let most = all.iter().map(|(_, total)| total.commands).fold(0.0, f64::max);
+    let quick = all.into_iter().filter(|(_, total)| total.commands >= 0.95 * most);
+    quick.min_by(|a, b| cost(&a.1).total_cmp(&cost(&b.1))).unwrap()
+}
+
+fn random_case(cores: usize, seed: u64) -> (Node, Workload) {
+    let dice = &mut Dice::new(seed * 100 + cores as u64);
+    let machine = Machine::random(cores, dice);
+    let pipeline = if dice.below(3) == 0 { 1 } else { log_uniform(dice, 2.0, 101.0) as usize };
+    let mut load = Workload::closed(log_uniform(dice, 1.0, 2001.0) as usize, pipeline);
+    load.command = if dice.below(5) == 0 { log_uniform(dice, 1.0, 30.0) } else { log_uniform(dice, 0.2, 1.0) };
+    match dice.below(8) {
+        0 => load.local_client = true,
+        1 => load.neighbours = 1 + dice.below(cores / 2),
+        2 => load.hot = log_uniform(dice, 0.1, 0.9),
+        3 => {
+            let capacity = cores as f64 * 1e6 / (load.command + machine.read_write / pipeline as f64);
+            load.offered = capacity * log_uniform(dice, 0.05, 1.0);
+            load.connections = log_uniform(dice, 200.0, 2001.0) as usize;
+        }
+        4 | 5 => load.network = log_uniform(dice, 20.0, 1000.0),
+        _ => {}
+    }
+    let heat_samples = if load.hot > 0.0 { 128 } else { 0 };
+    (Node { machine, heat_samples, ..Node::new(cores, dice.roll()) }, load)
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("BALANCE_SEEDS").map_or(1, |count| count.parse().unwrap())
+    0..2
 }
 
-fn steady_loads(cores: usize) -> Vec<Workload> {
-    let mut loads = Vec::new();
-    for pipeline in [1, 16, 100] {
-        loads.extend([1, 8, 50, 2000].map(|connections| Workload::closed(connections, pipeline)));
-        let many = Workload::closed(500, pipeline);
-        loads.extend([
-            Workload { local_client: true, ..many },
-            Workload { neighbours: cores / 2, ..many },
-            Workload { hot: 0.5, ..many },
-        ]);
-    }
-    loads.extend([100.0, 20e3, 45e3, 80e3].map(|per_core| Workload::open(per_core * cores as f64)));
-    loads
-}
-
-/// The goal is 100% in both columns. The limits are what the policy reaches.
+/// The policy was tuned on the cases below 200. The goal is that all hit and none changes; the limits are what it reaches, less the spread of a few cases.
 #[test]
 fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
-    for (cores, least_percent, most_changes) in
-        [(2, [85, 85], 4), (4, [80, 92], 10), (16, [68, 82], 21), (64, [60, 72], 24)]
-    {
-        let (mut hits, mut worst, mut changes) = ([0, 0], 0.0f64, Vec::new());
-        for (index, load) in (0..).zip(steady_loads(cores)) {
-            let best = load.best(cores);
-            for seed in seeds() {
-                let mut node = Node::new(cores, seed * 100 + index);
-                node.heat_samples = if load.hot > 0.0 { 100 } else { 0 };
-                for (hits, until_ms) in hits.iter_mut().zip([2_000, 30_000]) {
-                    node.run(load, until_ms - node.now_ms);
-                    match node.shortfall(load, &best) {
-                        ..=0.1 => *hits += 1,
-                        by => println!(
-                            "miss at {until_ms} ms of {cores} cores, {load:?}: {} for {}, by {by:.2}",
-                            node.active,
-                            best.busy.len()
-                        ),
-                    }
+    for (cores, cases) in [(2, 20), (4, 20), (16, 10), (64, 5)] {
+        let cases = std::env::var("BALANCE_CASES").map_or(cases, |count| count.parse().unwrap());
+        let (mut hits, mut near, mut unchanged, mut most_changes) = ([0, 0], 0, 0, 0);
+        for seed in 1000..1000 + cases {
+            let (mut node, load) = random_case(cores, seed);
+            let (number, best) = best(node.machine, load);
+            for (hits, until_ms) in hits.iter_mut().zip([2_000, 30_000]) {
+                node.run(load, until_ms - node.now_ms);
+                let [rate, cost] = node.shortfall(load, &best);
+                near += u64::from(until_ms == 2_000 && rate.max(cost) <= 0.2);
+                match rate.max(cost) {
+                    ..=0.1 => *hits += 1,
+                    _ => println!(
+                        "miss at {until_ms} ms: {} for {number} of {cores}, by {rate:.2} {cost:.2}, {load:?}",
+                        node.active
+                    ),
                 }
-                worst = worst.max(node.shortfall(load, &best));
-                (node.changes, node.heat_samples) = (0, 0);
-                node.run(load, TEN_MINUTES_MS);
-                changes.push(node.changes);
             }
+            node.changes = 0;
+            node.run(load, TEN_MINUTES_MS);
+            unchanged += u64::from(node.changes == 0);
+            most_changes = most_changes.max(node.changes);
         }
-        changes.sort_unstable();
-        let percent = hits.map(|hits| 100 * hits / changes.len());
-        let (median, most) = (changes[changes.len() / 2], changes[changes.len() - 1]);
-        println!("{cores} cores: {percent:?}% hit after 2 and 30 s, worst {worst:.2}; then {median} to {most} changes");
-        assert!(
-            percent[0] >= least_percent[0] && percent[1] >= least_percent[1] && median <= 4 && most <= most_changes
+        let [early, late, near, unchanged] = [hits[0], hits[1], near, unchanged].map(|count| 100 * count / cases);
+        println!("{cores} cores: {early}% hit after 2 s, {near}% are within 20%, {late}% hit after 30 s");
+        println!(
+            "{cores} cores: {unchanged}% do not change in the next 10 minutes, none more than {most_changes} times"
         );
+        assert!(early.min(late).min(unchanged) >= 80 && most_changes <= 4);
     }
 }
 
@@ -206,7 +256,7 @@ fn bursts_are_served_without_following_each() {
         }
         let served = rates.iter().sum::<f64>() / rates.len() as f64 / 300e3;
         println!("bursts of {on_ms} ms: {served:.2} served, {} changes", node.changes);
-        assert!(if on_ms < OBSERVE_MS { node.changes == 0 } else { served > 0.95 && node.changes <= 14 });
+        assert!(if on_ms < 300 { node.changes == 0 } else { served > 0.95 && node.changes <= 12 });
     }
 }
 
@@ -219,7 +269,7 @@ fn a_ramp_is_followed_up_and_down() {
         node.run(Workload::open(4e3), REGRET_MS);
         println!("ramp: {served:.2} served, {} changes", node.changes);
         assert_eq!(node.active, 1);
-        assert!(served > 0.85 && node.changes <= 50);
+        assert!(served > 0.97 && node.changes <= 30);
     }
 }
 
@@ -270,24 +320,57 @@ fn failed_moves_back_off_and_the_node_recovers() {
     assert_eq!(node.active, 2);
 }
 
+/// Runs a node of three cores on made-up samples. Returns the last map and all decisions.
+fn script(seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap, Vec<Decision>) {
+    let (mut node, mut decisions) = (Node::new(3, 0), Vec::new());
+    while node.now_ms < seconds * 1000 {
+        node.now_ms += ROUND_MS;
+        let Node { now_ms, active, .. } = node;
+        let sample =
+            Sample { now_ms, elapsed_ms: ROUND_MS, active, processors: Some(3.0), ..sample(now_ms / 1000, active) };
+        if let Some(decision) = node.balancer.decide(&sample, &node.map, 1..=3) {
+            decisions.push(decision.clone());
+            node.carry_out(decision);
+        }
+    }
+    (node.map, decisions)
+}
+
+/// So many commands of this duration on one slot in a round, beside quick ones on other slots.
+fn beside_hot_slot(count: usize, micros: u32, others: u16) -> Sample {
+    let heat: Vec<_> =
+        std::iter::repeat_n((HOT_SLOT, micros), count).chain((0..others).map(|slot| (slot, 40))).collect();
+    let (busy, commands) = (count as f64 * f64::from(micros) / 1e5, 10.0 * heat.len() as f64);
+    let total = CoreLoad { busy, executing: busy, commands, reads: commands, clients: 9.0, ..CoreLoad::default() };
+    Sample { total, heat, ..Sample::default() }
+}
+
 #[test]
 fn a_slot_that_delays_others_is_isolated_although_no_more_is_served() {
-    let (mut balancer, mut map, mut active, mut now_ms) = (Balancer::default(), SlotMap::even_over(1, 3), 1, 0);
-    let mut run = |seconds: u64, hot: usize, others: u16| {
-        for _ in 0..seconds * 10 {
-            now_ms += 100;
-            let mut cores = vec![CoreLoad::default(); active];
-            cores[map.core_of(HOT_SLOT)] =
-                CoreLoad { busy: hot as f64 / 100.0, commands: hot as u64, connections: 9, ..CoreLoad::default() };
-            let heat = std::iter::repeat_n((HOT_SLOT, 1000), hot).chain((0..others).map(|slot| (slot, 40))).collect();
-            if let Some(decision) =
-                balancer.decide(&Sample { now_ms, elapsed_ms: 100, cores, heat, keys: 0 }, &map, 1..=3)
-            {
-                (active, map) = (decision.active, decision.slots);
-                balancer.moved(now_ms, true);
-            }
-        }
-        map.slots_of(map.core_of(HOT_SLOT)).len()
-    };
-    assert_eq!([run(20, 99, 0), run(2, 99, 1), run(600, 99, 1), run(20, 0, 1)], [16384, 1, 1, 16384]);
+    for (count, micros, others) in [(99, 1_000, 1), (6, 15_000, 1), (5, 15_000, 200)] {
+        assert!(script(20, |_, _| beside_hot_slot(count, micros, 0)).1.is_empty());
+        let for_a_minute = |second, _| beside_hot_slot(if second < 60 { count } else { 0 }, micros, others);
+        let (map, decisions) = script(2, for_a_minute);
+        assert_eq!(map.slots_of(map.core_of(HOT_SLOT)).len(), 1);
+        assert!(!decisions[0].is_urgent);
+        assert_eq!(script(80, for_a_minute).1.iter().map(|decision| decision.active).collect::<Vec<_>>(), [3, 1]);
+    }
+}
+
+#[test]
+fn a_hot_slot_that_comes_and_goes_is_not_followed_each_time() {
+    let (_, decisions) = script(600, |second, _| beside_hot_slot(if second % 20 < 3 { 6 } else { 0 }, 15_000, 1));
+    assert_eq!(decisions.len(), 3);
+}
+
+/// As with commands that lock all cores, of which the model knows nothing.
+#[test]
+fn growth_that_serves_less_is_taken_back_and_seldom_repeated() {
+    let (map, decisions) = script(600, |_, active| {
+        let (commands, busy, queued) = if active == 1 { (50e3, 1.0, 0.0) } else { (30e3, 0.7 * active as f64, 45.0) };
+        let work = CoreLoad { commands, reads: commands, executing: commands * 1e-5, ..CoreLoad::default() };
+        Sample { total: CoreLoad { busy, queued, clients: 50.0, ..work }, ..Sample::default() }
+    });
+    assert_eq!(map, SlotMap::even_over(1, 3));
+    assert!((2..=8).contains(&decisions.len()));
 }

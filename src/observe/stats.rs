@@ -76,6 +76,9 @@ counters! {
     tick_nanos,
     /// The part of `tick_nanos` spent in commands.
     command_nanos,
+    /// The parts of `commands_processed` and `command_nanos` that scripts have called.
+    nested_commands,
+    nested_nanos,
     /// Commands sent to the core that owns their keys, and commands executed for another core.
     remote_commands_sent,
     remote_commands_executed,

@@ -60,6 +60,11 @@ impl ClientTable {
         connections.filter(|connection| !connection.client.session.modes.applies)
     }
 
+    /// A sample of about one client in `stride`.
+    pub fn every(&self, stride: usize) -> impl Iterator<Item = &Connection> {
+        self.connections.iter().flatten().step_by(stride).map(|connection| &**connection)
+    }
+
     /// Lets every session follow a change of users.
     pub fn update_users(&mut self, users: &Users) {
         for connection in self.connections.iter_mut().flatten() {

@@ -15,21 +15,36 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use super::fanout::{ask, on_all};
+use super::limits::WEIGHED_A_ROUND;
+use super::processors::Gauge;
 use super::role::Role;
 use super::slot_moves::{Need, check_slot_sizes, move_slots};
-use super::{Shard, Shared};
-use crate::balance::{Balancer, CoreLoad, Decision, Sample};
+use super::{Shard, ShardIo, Shared};
+use crate::balance::{Balancer, CoreLoad, Decision, Sample, WARM};
 use crate::base::random::random_u64;
 use crate::base::sys;
 use crate::commands::Outcome;
 use crate::config::Balance;
 use crate::observe::info::BalanceInfo;
+use crate::observe::stats::Counters;
 use crate::runtime::Core;
+use crate::session::client::{Connection, PauseReason};
 use crate::slots::{SLOTS, SlotMap};
 
 const ROUND: Duration = Duration::from_millis(100);
 /// After a move that the configuration demands has failed. Each try may hold clients up.
 const RETRY: Duration = Duration::from_secs(1);
+/// Connections are spread in so many steps after the number of cores has changed, with this pause after each.
+const SPREAD_STEPS: usize = 4;
+const SPREAD_PAUSE: Duration = Duration::from_millis(20);
+/// How often idle processors are counted under a settled load. `/proc/stat` is slow to read on large machines.
+const GAUGE_MS: u128 = 1_000;
+/// The seconds that a busy core is taken to sleep at most at a time. What else is missing from its time went to interrupts or the hypervisor.
+const LONGEST_SLEEP: f64 = 1e-3;
+/// CPU share below which a core's connections are not looked at.
+const ASLEEP: f64 = 0.01;
+/// A primary's stream waits for no reply, so it counts as many clients.
+const STREAM_CLIENTS: f64 = 256.0;
 
 /// A core's part.
 #[derive(Default)]
@@ -47,8 +62,8 @@ struct Reading {
     uptime: Duration,
     ran: Duration,
     waited: Duration,
-    commands: u64,
-    hops: u64,
+    parks: u64,
+    counters: Counters,
 }
 
 impl Shard {
@@ -59,27 +74,54 @@ impl Shard {
     }
 
     /// What this core has done since the last call.
-    fn measure_load(&mut self) -> CoreLoad {
+    fn measure_load(&mut self, io: &ShardIo) -> CoreLoad {
         let schedstat = self.balancing.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
-        let counters = &self.metrics.stats.counters;
         let now = Reading {
             uptime: self.shared.started.elapsed(),
             ran: sys::thread_cpu_time().unwrap_or_default(),
             waited: schedstat.as_ref().and_then(time_in_run_queue).unwrap_or_default(),
-            commands: counters.commands_processed,
-            hops: counters.remote_commands_sent,
+            parks: io.counters.parks,
+            counters: self.metrics.stats.counters.clone(),
         };
         let (last, now) = (std::mem::replace(&mut self.balancing.last, now), &self.balancing.last);
         let elapsed = (now.uptime - last.uptime).max(Duration::from_micros(1));
         // CONFIG RESETSTAT sets counters back.
-        let since = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now);
+        let per_second = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now) as f64 / elapsed.as_secs_f64();
+        let rate = |counter: fn(&Counters) -> u64| per_second(counter(&now.counters), counter(&last.counters));
+        let busy = now.ran.saturating_sub(last.ran).div_duration_f64(elapsed);
+        let parks = per_second(now.parks, last.parks);
+        let missing = if busy > WARM { 1.0 - busy - parks * LONGEST_SLEEP } else { 0.0 };
+        let (clients, queued) = if busy > ASLEEP { self.count_clients(elapsed) } else { (0.0, 0.0) };
         CoreLoad {
-            busy: now.ran.saturating_sub(last.ran).div_duration_f64(elapsed),
-            waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed),
-            commands: since(now.commands, last.commands),
-            hops: since(now.hops, last.hops),
-            connections: self.shared.clients[self.id].0.load(Ordering::Relaxed),
+            busy,
+            waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed).max(missing),
+            commands: (rate(|all| all.commands_processed) - rate(|all| all.nested_commands)).max(0.0),
+            executing: (rate(|all| all.command_nanos) - rate(|all| all.nested_nanos)).max(0.0) / 1e9,
+            reads: rate(|all| all.reads_processed),
+            hops: rate(|all| all.remote_commands_sent),
+            batches: rate(|all| all.batches_sent),
+            parks,
+            clients,
+            queued,
         }
+    }
+
+    /// The clients that were in use within this time, and those that wait for a core now. Extrapolated from about [`WEIGHED_A_ROUND`] of them.
+    fn count_clients(&self, within: Duration) -> (f64, f64) {
+        let stride = 1 + self.shared.clients[self.id].0.load(Ordering::Relaxed) / WEIGHED_A_ROUND;
+        let since_ms = self.now_ms.saturating_sub(within.as_millis() as u64);
+        let (mut in_use, mut queued) = (0, 0);
+        for Connection { client, .. } in self.clients.every(stride) {
+            let waits = [PauseReason::TURN, PauseReason::SLICE, PauseReason::TRANSACTION]
+                .into_iter()
+                .any(|reason| client.paused_by.has(reason));
+            if (waits || !client.output.replies.is_empty()) && !client.paused_by.has(PauseReason::OUTPUT) {
+                queued += stride;
+            } else if client.traffic.active_ms >= since_ms {
+                in_use += stride;
+            }
+        }
+        ((in_use + queued) as f64, queued as f64)
     }
 }
 
@@ -93,6 +135,7 @@ struct Driver {
     core: Rc<Core<Shard>>,
     shared: Arc<Shared>,
     balancer: Balancer,
+    gauge: Gauge,
     /// When the cores were measured, unless anything has changed since.
     measured: Option<Instant>,
     /// A move that the configuration demands has ended halfway.
@@ -104,7 +147,15 @@ struct Driver {
 /// Runs as long as the node does.
 pub async fn follow_load(core: Rc<Core<Shard>>) {
     let (shared, mode) = core.with(|shard, _| (shard.shared.clone(), shard.config.balance()));
-    let mut driver = Driver { core, shared, balancer: Balancer::default(), measured: None, is_unfinished: false, mode };
+    let mut driver = Driver {
+        core,
+        shared,
+        balancer: Balancer::default(),
+        gauge: Gauge::default(),
+        measured: None,
+        is_unfinished: false,
+        mode,
+    };
     loop {
         driver.core.tasks.sleep(if driver.is_unfinished { RETRY } else { ROUND }).await;
         driver.round().await;
@@ -124,7 +175,7 @@ impl Driver {
         if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
             let active = active.clamp(*allowed.start(), *allowed.end());
             let slots = SlotMap::even_over(active, self.shared.shards());
-            let decision = Decision { active, slots, reason: "the configuration has changed".into() };
+            let decision = Decision { active, slots, is_urgent: false, reason: "the configuration has changed".into() };
             self.is_unfinished = !self.carry_out(decision, Need::Required).await;
             self.balancer = Balancer::default();
             return;
@@ -133,17 +184,21 @@ impl Driver {
             Balance::No => self.move_connections(active, vec![0.0; active]).await,
             Balance::Shuffle => self.shuffle().await,
             Balance::Yes => {
-                let Some(sample) = self.sample(measured).await else { return };
+                let Some((sample, busy)) = self.sample(measured).await else { return };
                 let slots = self.core.with(|shard, _| shard.slots.clone());
-                let mut busy: Vec<f64> = sample.cores.iter().map(|core| core.busy).collect();
                 if self.core.with(|shard, _| shard.is_load_telling())
                     && let Some(decision) = self.balancer.decide(&sample, &slots, allowed)
                 {
                     self.follow(decision).await;
-                    busy.resize(self.shared.active_shards(), 0.0);
+                    if self.shared.active_shards() != active {
+                        self.spread_connections().await;
+                    } else {
+                        self.move_connections(0, busy).await;
+                    }
                     self.sample(None).await;
+                } else {
+                    self.move_connections(0, busy).await;
                 }
-                self.move_connections(0, busy).await;
             }
         }
     }
@@ -152,19 +207,39 @@ impl Driver {
         self.shared.started.elapsed().as_millis() as u64
     }
 
-    /// Measures the active cores. Without the time of the measurement before, that only begins the next one.
-    async fn sample(&mut self, since: Option<Instant>) -> Option<Sample> {
-        let measure = |id| ask(&self.core, id, |shard, _| (shard.measure_load(), shard.take_heat(), shard.key_count()));
+    /// Measures the active cores; also returns the CPU share of each. Without the time of the measurement before, that only begins the next one.
+    async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
+        let measure =
+            |id| ask(&self.core, id, |shard, io| (shard.measure_load(io), shard.take_heat(), shard.key_count()));
         let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
         let now = *self.measured.insert(Instant::now());
-        let (mut cores, mut heat, mut keys) = (Vec::new(), Vec::new(), 0);
+        let (mut sample, mut busy) = (Sample { active: answers.len(), ..Sample::default() }, Vec::new());
         for answer in answers {
-            let (load, slots, count) = answer.await?;
-            cores.push(load);
-            heat.extend(slots);
-            keys += count;
+            let (load, heat, keys) = answer.await?;
+            busy.push(load.busy);
+            sample.total.add(&load, 1.0);
+            sample.heat.extend(heat);
+            sample.keys += keys;
         }
-        Some(Sample { now_ms: self.now_ms(), elapsed_ms: (now - since?).as_millis() as u64, cores, heat, keys })
+        if self.core.with(|shard, _| shard.role()) == (Role::Replica { link_up: true }) {
+            sample.total.clients += STREAM_CLIENTS;
+        }
+        let elapsed = since.map(|since| now - since);
+        let processors = self.count_processors(&sample.total, elapsed);
+        Some((Sample { now_ms: self.now_ms(), elapsed_ms: elapsed?.as_millis() as u64, processors, ..sample }, busy))
+    }
+
+    /// Only while the node is busy enough for the answer to matter.
+    fn count_processors(&mut self, total: &CoreLoad, elapsed: Option<Duration>) -> Option<f64> {
+        let is_warm = total.busy + total.waited >= WARM;
+        match elapsed {
+            Some(elapsed) if is_warm => self.gauge.used += total.busy * elapsed.as_secs_f64(),
+            _ => self.gauge = Gauge::default(),
+        }
+        if is_warm && (!self.balancer.is_settled() || self.gauge.age_ms().is_none_or(|age_ms| age_ms >= GAUGE_MS)) {
+            self.gauge.read(&self.shared.processors);
+        }
+        self.gauge.available
     }
 
     /// Tries what the balancer suggests, and tells it the result.
@@ -172,7 +247,7 @@ impl Driver {
         let need = match check_slot_sizes(&self.core, &decision.slots).await {
             Ok(()) => Need::Optional,
             // One long wait is better than a saturated node that can never grow. It does not recur, as the way back is refused.
-            Err(_) if decision.active > self.shared.active_shards() => Need::Required,
+            Err(_) if decision.is_urgent => Need::Required,
             refusal => {
                 self.record(decision, &refusal);
                 return self.balancer.refused();
@@ -210,6 +285,14 @@ impl Driver {
         });
     }
 
+    /// Evens out the numbers of connections, so that the next sample shows what the new number of cores can do.
+    async fn spread_connections(&self) {
+        for _ in 0..SPREAD_STEPS {
+            self.move_connections(0, vec![0.0; self.shared.active_shards()]).await;
+            self.core.tasks.sleep(SPREAD_PAUSE).await;
+        }
+    }
+
     /// Lets the cores from `first` on give connections away.
     async fn move_connections(&self, first: usize, busy: Vec<f64>) {
         let busy: Arc<[f64]> = busy.into();
@@ -226,7 +309,7 @@ impl Driver {
     async fn shuffle(&self) {
         let active = self.shared.active_shards();
         let slots = SlotMap::even_over(1 + random_u64() as usize % active, self.shared.shards());
-        self.carry_out(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
+        self.carry_out(Decision { active, slots, is_urgent: false, reason: "shuffling".into() }, Need::Optional).await;
         on_all(&self.core, |shard, io| shard.shuffle_connections(io)).await;
     }
 }

@@ -139,7 +139,7 @@ pub const WEIGHED_A_ROUND: usize = 4096;
 pub const TRANSIT_POLL: Duration = Duration::from_micros(100);
 /// Command time between two samples of slot heat and client affinity.
 pub const SAMPLE_PERIOD_US: u32 = 40;
-/// Periods that one sample stands for at most, so that a command whose thread was preempted does not pass for a hot slot.
-pub const PERIODS_A_SAMPLE: u32 = 25;
+/// Periods that one sample stands for at most: a second.
+pub const PERIODS_A_SAMPLE: u32 = 25_000;
 /// Samples of slot heat that wait to be taken. Further ones are dropped.
 pub const HEAT_SAMPLES: usize = 8192;

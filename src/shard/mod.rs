@@ -28,6 +28,7 @@ pub mod limits;
 mod lookahead;
 mod message;
 mod metrics;
+mod processors;
 pub mod refusals;
 mod remote;
 mod replication;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::InProcess;
 use super::clients::moves::Transit;
 use super::data::fsync_gate::OnDisk;
+use super::processors::Processors;
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::Config;
@@ -22,6 +23,7 @@ pub struct Shared {
     shards: usize,
     /// The first so many shards get connections; the others sleep.
     pub active: AtomicUsize,
+    pub(super) processors: Processors,
     /// What every executor begins with.
     pub first_slots: SlotMap,
     pub run_id: String,
@@ -84,6 +86,7 @@ impl Shared {
         Shared {
             shards,
             active: AtomicUsize::new(shards),
+            processors: Processors::of_process(),
             first_slots: SlotMap::even(shards),
             run_id: random_hex(),
             replication_id,

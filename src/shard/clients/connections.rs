@@ -119,6 +119,7 @@ impl Shard {
 
     fn on_received(&mut self, io: &mut ShardIo, socket: SocketId, data: &[u8]) {
         self.metrics.stats.counters.net_input_bytes += data.len() as u64;
+        self.metrics.stats.counters.reads_processed += 1;
         if tls::is_client_hello(data)
             && self.clients.get(socket).is_some_and(|client| client.traffic.received_bytes == 0)
         {

@@ -244,6 +244,8 @@ impl Shard {
             self.with_script_log(footprint, call.replicates, |shard| shard.run_handler(data, &call.args, call.reply));
         self.dispatch.most_reply_bytes = most_bytes;
         self.metrics.record(data.id, &response);
+        self.metrics.stats.counters.nested_commands += 1;
+        self.metrics.stats.counters.nested_nanos += response.nanoseconds;
         footprint.tells_of_unsaved |= response.tells_of_unsaved;
         if !self.data.keyspace.changes.is_empty() {
             footprint.defer(Effect::KeyChanges(self.data.keyspace.changes.take()));

@@ -1,0 +1,69 @@
+//! How many processors the cores could have: those that they use and those that are idle, within the affinity mask and the control group's quota.
+
+use std::time::Instant;
+
+use crate::runtime::available_cpus;
+
+/// `USER_HZ`, the unit of `/proc/stat`.
+const TICKS_A_SECOND: f64 = 100.0;
+
+pub struct Processors {
+    cpus: Vec<usize>,
+    quota: usize,
+}
+
+impl Processors {
+    /// For a thread that is not pinned.
+    pub fn of_process() -> Processors {
+        let cpus = available_cpus();
+        Processors { quota: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
+    }
+}
+
+#[derive(Default)]
+pub struct Gauge {
+    /// The last reading of the idle seconds.
+    last: Option<(Instant, f64)>,
+    /// Processor seconds of the cores since then.
+    pub used: f64,
+    /// The mean between the last two readings. The quota, where the kernel does not tell.
+    pub available: Option<f64>,
+}
+
+impl Gauge {
+    pub fn age_ms(&self) -> Option<u128> {
+        self.last.map(|(then, _)| then.elapsed().as_millis())
+    }
+
+    pub fn read(&mut self, processors: &Processors) {
+        let (now, quota) = (Instant::now(), processors.quota as f64);
+        let idle = std::fs::read_to_string("/proc/stat").ok().and_then(|stat| idle_seconds(&stat, &processors.cpus));
+        self.available = idle.map_or(Some(quota), |idle| {
+            self.last.map(|(then, before)| quota.min((self.used + idle - before) / (now - then).as_secs_f64()))
+        });
+        (self.last, self.used) = (idle.map(|idle| (now, idle)), 0.0);
+    }
+}
+
+/// The time in which nothing of this machine ran on these CPUs. `None` in sandboxes that show other CPUs or only zeros.
+fn idle_seconds(stat: &str, cpus: &[usize]) -> Option<f64> {
+    let idle_ticks = |line: &str| {
+        let numbers: Vec<u64> = line.strip_prefix("cpu")?.split(' ').map_while(|word| word.parse().ok()).collect();
+        let [cpu, _user, _nice, _system, idle, iowait, _irq, _softirq, steal, ..] = numbers[..] else { return None };
+        cpus.contains(&(cpu as usize)).then_some(idle as f64 + iowait as f64 + steal as f64)
+    };
+    let each: Vec<f64> = stat.lines().filter_map(idle_ticks).collect();
+    Some(each.iter().sum::<f64>() / TICKS_A_SECOND).filter(|seconds| each.len() == cpus.len() && *seconds > 0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_cpus_of_the_mask_count() {
+        let stat = "cpu  1 9 9 900 9 9 9 9 0 0\ncpu0 0 0 0 0 0 0 0 0 0 0\ncpu1 7 7 7 100 20 7 7 5 0 0\ncpu2 1 1 1 50 0 1 1 0\nintr 1 2";
+        let masks: [&[usize]; 4] = [&[1], &[1, 2], &[0], &[1, 3]];
+        assert_eq!(masks.map(|cpus| idle_seconds(stat, cpus)), [Some(1.25), Some(1.75), None, None]);
+    }
+}
