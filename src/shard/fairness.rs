@@ -42,8 +42,11 @@ impl Fairness {
         if std::mem::take(&mut self.has_served_light) {
             self.light_seen_ms = now_ms;
         }
-        let has_light_clients = now_ms.abs_diff(self.light_seen_ms) < LIGHT_CLIENTS_SEEN_MS;
-        self.slice_ns = if has_light_clients { SLICE_NS } else { LONG_SLICE_NS };
+        self.slice_ns = if self.has_light_clients(now_ms) { SLICE_NS } else { LONG_SLICE_NS };
+    }
+
+    fn has_light_clients(&self, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.light_seen_ms) < LIGHT_CLIENTS_SEEN_MS
     }
 
     #[inline]
@@ -96,9 +99,9 @@ impl Shard {
         }
     }
 
-    /// Whether heavy work that arrives now need not wait.
+    /// Whether heavy work that arrives now need not wait for the end of the tick.
     pub(super) fn may_run_heavy(&self) -> bool {
-        self.fairness.slice_ns > 0 && !self.has_heavy_work()
+        self.has_slice_left() && !self.has_heavy_work() && !self.fairness.has_light_clients(self.now_ms)
     }
 
     #[inline]
