@@ -126,13 +126,16 @@ def hot():
 
 
 def moves():
-    with start(f"--shards {args.shards} --shards-active 1") as node:
-        node.ask("debug populate 900000")
-        with load(f"-c 50 {GET}"):
-            print(f"a million keys, 50 clients; slowest reply at rest: {node.latencies(2)[-1]:.1f} ms")
-            for active in [args.shards, 1] * args.rounds:
-                node.ask(f"config set shards-active {active}")
-                print(f"slowest reply {node.latencies(1)[-1]:.1f} ms on the way to {node.info('active_shards')} shards")
+    for keys, prefix in (1_000_000, "key"), (20_000_000, "key"), (2_000_000, "{a}"):
+        with start(f"--shards {args.shards} --shards-active 1") as node:
+            node.ask(f"debug populate {keys} {prefix}")
+            with load(f"-c 50 {GET}"):
+                slowest, at_rest = [], node.latencies(2)[-1]
+                for active in [args.shards, 1] * args.rounds:
+                    node.ask(f"config set shards-active {active}")
+                    slowest.append(round(node.latencies(1)[-1], 1))
+                    assert node.info("active_shards") == active, "the move has not ended within the second that was measured"
+            print(f"{keys} keys {prefix}:N, 50 clients; slowest reply at rest {at_rest:.1f} ms, in each move {slowest}", flush=True)
 
 
 def steady():

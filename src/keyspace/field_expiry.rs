@@ -41,6 +41,10 @@ impl Default for FieldExpiries {
 }
 
 impl FieldExpiries {
+    pub fn is_empty(&self) -> bool {
+        self.expiries.is_empty()
+    }
+
     /// Whether fields may have expired by now.
     #[inline]
     pub fn any(&self, now_ms: u64) -> bool {

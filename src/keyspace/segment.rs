@@ -28,6 +28,8 @@ pub struct Segment {
     pub earliest_ms: u64,
     /// For snapshot epochs.
     pub version: u64,
+    /// Of [`summand`] over the entries, so that a table can count a whole segment in or out.
+    expiry_sum_ms: u64,
     /// Entries with an expiry.
     volatile: u32,
     /// Bits of the position that all entries have in common.
@@ -36,8 +38,22 @@ pub struct Segment {
 
 impl Default for Segment {
     fn default() -> Self {
-        Self { entries: Vec::new(), fingerprints: Vec::new(), earliest_ms: NEVER, version: 0, volatile: 0, depth: 0 }
+        Self {
+            entries: Vec::new(),
+            fingerprints: Vec::new(),
+            earliest_ms: NEVER,
+            version: 0,
+            expiry_sum_ms: 0,
+            volatile: 0,
+            depth: 0,
+        }
     }
+}
+
+/// What an expiry adds to the sums behind the average TTL. It is capped at some 140 000 years, so that the sum of a segment fits 64 bits.
+#[inline]
+pub fn summand(at_ms: u64) -> u64 {
+    at_ms.min(1 << 52)
 }
 
 #[inline]
@@ -58,6 +74,10 @@ impl Segment {
     #[inline]
     pub fn volatile(&self) -> usize {
         self.volatile as usize
+    }
+
+    pub fn expiry_sum_ms(&self) -> u64 {
+        self.expiry_sum_ms
     }
 
     /// The bucket of the key.
@@ -140,6 +160,10 @@ impl Segment {
         self.entries.iter()
     }
 
+    pub fn into_entries(self) -> Vec<Entry> {
+        self.entries
+    }
+
     /// For what touches neither keys nor expiries.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
         self.entries.iter_mut()
@@ -183,8 +207,8 @@ impl Segment {
         }
         self.fingerprints.swap_remove(bucket);
         let entry = self.entries.swap_remove(bucket);
-        if entry.has_expiry() {
-            self.forget_expiry();
+        if let Some(at_ms) = entry.expire_at_ms() {
+            self.forget_expiry(at_ms);
         }
         Some(entry)
     }
@@ -193,12 +217,14 @@ impl Segment {
     #[inline]
     pub fn note_expiry(&mut self, at_ms: u64) {
         self.volatile += 1;
+        self.expiry_sum_ms += summand(at_ms);
         self.earliest_ms = self.earliest_ms.min(at_ms);
     }
 
     /// Counts an entry that has lost its expiry. The bound stays valid, only less tight.
     #[inline]
-    pub fn forget_expiry(&mut self) {
+    pub fn forget_expiry(&mut self, at_ms: u64) {
+        self.expiry_sum_ms -= summand(at_ms);
         self.volatile -= 1;
         if self.volatile == 0 {
             self.earliest_ms = NEVER;
@@ -263,6 +289,7 @@ impl Segment {
         }
         self.version = self.version.min(other.version);
         self.volatile += other.volatile;
+        self.expiry_sum_ms += other.expiry_sum_ms;
         self.earliest_ms = self.earliest_ms.min(other.earliest_ms);
         other.entries.into_iter().for_each(|entry| self.push(entry));
     }
@@ -328,6 +355,6 @@ mod tests {
 
     #[test]
     fn stays_small() {
-        assert_eq!(size_of::<Segment>(), 72);
+        assert_eq!(size_of::<Segment>(), 80);
     }
 }

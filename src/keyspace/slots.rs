@@ -1,31 +1,20 @@
-//! Moving slots between cores: entries are transferred from table to table without being copied.
+//! Moving slots between cores: segments go from table to table by pointer. [`super::table::transfer`] defines the unit of that work.
 //!
 //! Nothing else happens to the keys meanwhile: no command runs, none is lent, no snapshot is being written.
 
 use std::ops::Range;
 
 use super::Keyspace;
-use super::entry::Entry;
-use super::hash::KeyHash;
+use super::table::Table;
+use super::table::transfer::Detached;
 
-/// Entries whose memory is asked for ahead.
-const AHEAD: usize = 16;
-
-/// Entries of one database on their way to another core.
-#[derive(Debug, Default)]
+/// The keys of some slots on their way to another core.
+#[derive(Debug)]
 pub struct Moving {
-    db: usize,
-    entries: Vec<Entry>,
-}
-
-impl Moving {
-    pub fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
+    /// By database.
+    tables: Vec<(usize, Detached)>,
+    /// Entries may have marks of their former core's snapshots.
+    has_marks: bool,
 }
 
 impl Keyspace {
@@ -40,44 +29,44 @@ impl Keyspace {
         self.slots = slots;
     }
 
-    /// A quick upper bound of the keys that would leave if this core had those slots; any number above `enough` stands for more.
-    pub fn most_keys_outside(&self, kept: &Range<u16>, enough: usize) -> usize {
+    fn used_tables(&self) -> impl Iterator<Item = &Table> {
+        self.tables.iter().filter(|table| table.len() > 0)
+    }
+
+    /// The transfers that moving all of this core's slots takes.
+    pub fn transfers(&self) -> usize {
+        self.used_tables().map(Table::transfers).sum()
+    }
+
+    /// Those of the slots that would leave if this core had only `kept`; any number above `enough` stands for more.
+    pub fn transfers_outside(&self, kept: &Range<u16>, enough: usize) -> usize {
         let own = &self.slots;
         let outside = [own.start..kept.start.clamp(own.start, own.end), kept.end.clamp(own.start, own.end)..own.end];
-        let tables = self.tables.iter().filter(|table| table.len() > 0);
-        tables.flat_map(|table| outside.iter().map(|slots| table.most_keys_in(slots, enough))).sum()
+        self.used_tables().flat_map(|table| outside.iter().map(|slots| table.transfers_of(slots, enough))).sum()
     }
 
-    /// Whether, by the same bound, a single slot that would leave has more than `most` keys.
+    /// Whether a single slot that would leave takes more than `most` transfers.
     pub fn has_large_slot_outside(&self, kept: &Range<u16>, most: usize) -> bool {
-        let tables: Vec<_> = self.tables.iter().filter(|table| table.len() > 0).collect();
+        let tables: Vec<_> = self.used_tables().collect();
         let is_large =
-            |slot: u16| tables.iter().map(|table| table.most_keys_in(&(slot..slot + 1), most)).sum::<usize>() > most;
-        self.most_keys_outside(kept, most) > most && self.slots().filter(|slot| !kept.contains(slot)).any(is_large)
+            |slot: u16| tables.iter().map(|table| table.transfers_of(&(slot..slot + 1), most)).sum::<usize>() > most;
+        self.transfers() > most && self.slots().filter(|slot| !kept.contains(slot)).any(is_large)
     }
 
-    /// Takes some `budget` keys of these slots out. None when there are no more.
-    pub fn take_slots(&mut self, slots: &Range<u16>, budget: usize) -> Moving {
-        let hasher = &self.hasher;
-        let some = |(db, table): (usize, &mut super::table::Table)| {
-            let entries = if table.len() > 0 { table.take_slots(hasher, slots, budget) } else { Vec::new() };
-            (!entries.is_empty()).then_some(Moving { db, entries })
-        };
-        self.tables.iter_mut().enumerate().find_map(some).unwrap_or_default()
+    /// Takes all keys of these slots out.
+    pub fn take_slots(&mut self, slots: &Range<u16>) -> Moving {
+        let used = self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0);
+        let tables = used.map(|(db, table)| (db, table.detach(&self.hasher, slots))).collect();
+        Moving { tables, has_marks: self.stale_marks.is_some() }
     }
 
     /// Takes keys in that have belonged to another core.
     pub fn take_in(&mut self, moving: Moving) {
-        let Moving { db, entries } = moving;
-        let hash = |(at, entry): (usize, &Entry)| {
-            entries.get(at + AHEAD).into_iter().for_each(Entry::prefetch);
-            self.hasher.hash(entry.key())
-        };
-        let hashes: Vec<KeyHash> = entries.iter().enumerate().map(hash).collect();
-        for (mut entry, hash) in entries.into_iter().zip(hashes) {
-            // It may be from a snapshot of that core.
-            entry.set_mark(0);
-            self.tables[db].insert(&self.hasher, hash, entry);
+        for (db, detached) in moving.tables {
+            self.tables[db].attach(&self.hasher, detached);
+        }
+        if moving.has_marks {
+            self.distrust_marks();
         }
     }
 }
@@ -113,14 +102,7 @@ mod tests {
         let super::super::Next::At(cursor) = next else { panic!("there are more") };
         let [first, second] = &mut cores;
         first.set_slots(0..SLOTS);
-        loop {
-            let moving = second.take_slots(&(100..SLOTS), 700);
-            if moving.is_empty() {
-                break;
-            }
-            assert!(moving.len() < 900);
-            first.take_in(moving);
-        }
+        first.take_in(second.take_slots(&(100..SLOTS)));
         second.set_slots(SLOTS..SLOTS);
         assert_eq!((second.len(0), second.len(1), first.len(0) + first.len(1)), (0, 0, keys.len()));
         let below = keys.iter().enumerate().filter(|(n, key)| n % 2 == 0 && slot_of(key.as_bytes()) < 100).count();

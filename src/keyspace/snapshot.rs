@@ -433,6 +433,12 @@ impl Keyspace {
         Garbage::new(snapshot.detached)
     }
 
+    /// Entries may have stale marks of any number: no marks are used until a complete snapshot has cleared them.
+    pub(super) fn distrust_marks(&mut self) {
+        self.stale_marks.get_or_insert(self.epoch);
+        self.epoch += MARKS;
+    }
+
     /// To be called before anything of the entry at a place changes.
     #[inline]
     pub(super) fn before_change(&mut self, db: usize, place: EntryPlace) {

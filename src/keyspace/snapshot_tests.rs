@@ -542,3 +542,24 @@ fn large_values_go_piece_by_piece_as_they_were_at_the_cut() {
         }
     }
 }
+
+#[test]
+fn marks_and_versions_of_another_core_hide_no_key() {
+    let policy = Policy::default();
+    for earlier in 0..=MARKS {
+        let [mut giver, mut taker] = [(); 2].map(|()| Keyspace::new(0..SLOTS, 1, 7));
+        for _ in 0..=earlier {
+            giver.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &policy, 0);
+            giver.snapshot_some(200);
+            for n in 0..2000 {
+                giver.view(0, NOW_MS, &policy).set_string(format!("{n}").as_bytes(), NewStr::Int(n), Expiry::None);
+            }
+            giver.end_snapshot();
+        }
+        taker.take_in(giver.take_slots(&(0..SLOTS)));
+        for _ in 0..2 {
+            taker.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &policy, 0);
+            assert_eq!(finish(&mut taker).len(), 2000);
+        }
+    }
+}

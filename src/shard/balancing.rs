@@ -210,7 +210,7 @@ impl Driver {
     /// Measures the active cores; also returns the CPU share of each. Without the time of the measurement before, that only begins the next one.
     async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
         let measure =
-            |id| ask(&self.core, id, |shard, io| (shard.measure_load(io), shard.take_heat(), shard.key_count()));
+            |id| ask(&self.core, id, |shard, io| (shard.measure_load(io), shard.take_heat(), shard.transfers()));
         let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
         let now = *self.measured.insert(Instant::now());
         let (mut sample, mut busy) = (Sample { active: answers.len(), ..Sample::default() }, Vec::new());

@@ -1,12 +1,12 @@
 //! Slots that change their core while the node serves, with all that hangs on their keys.
 //!
 //! Every core holds new commands back, and what is under way comes to its end. Then all keys of all cores are locked, and when nothing is left anywhere that
-//! was sent by the old map, entries change their tables, by pointer, every core goes by the new map, and commands go on.
+//! was sent by the old map, segments change their tables, by pointer, every core goes by the new map, and commands go on.
 //!
 //! Guarantees
 //! - no command sees half of a move; none is lost, runs twice or overtakes another one of its client
 //! - who watches, tracks or waits for a key goes on doing so; a time to live stays what it is
-//! - many keys move in several steps ([`KEYS_A_STEP`]), between which clients have as much time as the last one has taken
+//! - many keys move in several steps ([`TRANSFERS_A_STEP`]), between which clients have as much time as the last one has taken
 //! - what does not come to its end in time ([`Need`]), a snapshot, and a data set that is being loaded end the move: commands go on, and the slots that
 //!   have not moved yet stay where they are
 //!
@@ -25,6 +25,7 @@ use super::data::own_expiries::MovedExpiries;
 use super::fanout::{ask, ask_replication, ask_task, on_all};
 use super::{Notice, Shard, ShardIo};
 use crate::commands::Error;
+use crate::keyspace::Moving;
 use crate::runtime::{Core, ExecutorId};
 use crate::session::batch::Batch;
 use crate::slots::{SLOTS, SlotMap};
@@ -33,12 +34,12 @@ use crate::transaction::checkout::for_each_claim;
 use crate::transaction::waiters::{MovedQueue, Waiter};
 use crate::transaction::watch::{MovedVersions, Watched};
 
-/// Keys that leave one core at once: a few milliseconds of standing still. All keys of one slot move together, even if they are more.
-const KEYS_A_STEP: usize = 16 * 1024;
-/// A slot with more keys stays where it is, unless the move is required.
-const KEYS_A_SLOT: usize = 4 * KEYS_A_STEP;
-/// Keys in one message.
-const KEYS_A_MESSAGE: usize = 2048;
+/// Transfers (as a rule, segments of some 80 keys) that leave one core at once: a few milliseconds of standing still. One slot moves as a whole, even if it takes more.
+const TRANSFERS_A_STEP: usize = 8 * 1024;
+/// A slot that takes more stays where it is, unless the move is required.
+const TRANSFERS_A_SLOT: usize = 4 * TRANSFERS_A_STEP;
+/// What a key in the tracking table or among a replica's own expiries counts as.
+const TRANSFERS_AN_INDEXED_KEY: usize = 4;
 
 /// How often it is looked at least whether what is under way has ended. Where ticks are long, so is each look.
 const LEAST_LOOKS: usize = 3;
@@ -130,10 +131,10 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     let started = Instant::now();
     let (mut steps, mut outcome) = (0, Ok(()));
     while outcome.is_ok()
-        && let Some((next, keys)) = next_step(core, target).await
+        && let Some((next, transfers)) = next_step(core, target).await
     {
         let step_began = Instant::now();
-        outcome = if need == Need::Optional && keys > KEYS_A_SLOT {
+        outcome = if need == Need::Optional && transfers > TRANSFERS_A_SLOT {
             Err(LARGE_SLOT)
         } else {
             take_step(core, next, need).await
@@ -152,34 +153,36 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     outcome
 }
 
-/// Fails if an optional move to `target` would stop halfway, at a slot with more than [`KEYS_A_SLOT`] keys.
+/// Fails if an optional move to `target` would stop halfway, at a slot above [`TRANSFERS_A_SLOT`].
 pub async fn check_slot_sizes(core: &Rc<Core<Shard>>, target: &SlotMap) -> Result<(), Error> {
     let map = target.clone();
     let look = move |shard: &mut Shard, _: &mut ShardIo| {
-        shard.data.keyspace.has_large_slot_outside(&map.slots_of(shard.id), KEYS_A_SLOT)
+        shard.data.keyspace.has_large_slot_outside(&map.slots_of(shard.id), TRANSFERS_A_SLOT)
     };
     if on_all(core, look).await.contains(&true) { Err(LARGE_SLOT) } else { Ok(()) }
 }
 
-/// The next map on the way, and about the most keys that one core gives up for it. `None` at the end of the way.
+/// The next map on the way, and the most transfers that leave one core for it. `None` at the end of the way.
 async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<(SlotMap, usize)> {
     let now = core.with(|shard, _| shard.slots.clone());
     if now == *target {
         return None;
     }
-    let a_slot = |shard: &mut Shard, _: &mut ShardIo| shard.key_count() / shard.data.keyspace.slots().len().max(1);
-    let most_keys = on_all(core, a_slot).await.into_iter().max().unwrap_or(0);
+    let a_slot = |shard: &mut Shard, _: &mut ShardIo| shard.transfers() / shard.data.keyspace.slots().len().max(1);
+    let most = on_all(core, a_slot).await.into_iter().max().unwrap_or(0);
     // The guess by the average leaves some room; hash tags can make it far too large.
-    let mut slots = (KEYS_A_STEP * 3 / 4 / (most_keys + 1)).clamp(1, SLOTS.into()) as u16;
+    let mut slots = (TRANSFERS_A_STEP * 3 / 4 / (most + 1)).clamp(1, SLOTS.into()) as u16;
     loop {
         let next = now.towards(target, slots);
         let map = next.clone();
         let leaving = move |shard: &mut Shard, _: &mut ShardIo| {
-            shard.data.keyspace.most_keys_outside(&map.slots_of(shard.id), KEYS_A_SLOT)
+            let kept = map.slots_of(shard.id);
+            shard.data.keyspace.transfers_outside(&kept, TRANSFERS_A_SLOT)
+                + shard.caching.table.keys_outside(&kept) * TRANSFERS_AN_INDEXED_KEY
         };
-        let keys = on_all(core, leaving).await.into_iter().max().unwrap_or(0);
-        if keys <= KEYS_A_STEP || slots == 1 {
-            return Some((next, keys));
+        let transfers = on_all(core, leaving).await.into_iter().max().unwrap_or(0);
+        if transfers <= TRANSFERS_A_STEP || slots == 1 {
+            return Some((next, transfers));
         }
         slots /= 2;
     }
@@ -265,7 +268,7 @@ async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
     on_all(core, move |shard, _| shard.take_slots(&map)).await;
 }
 
-/// Hands over what belongs to other cores by this map. Each message is waited for, so that there is one at a time.
+/// Hands over what belongs to other cores by this map.
 async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
     let own = core.with(|shard, _| shard.id);
     let before = core.with(|shard, _| shard.slots.slots_of(own));
@@ -275,24 +278,14 @@ async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
         if slots.is_empty() {
             continue;
         }
-        loop {
-            let moving = core.with(|shard, _| shard.data.keyspace.take_slots(&slots, KEYS_A_MESSAGE));
-            if moving.is_empty() {
-                break;
-            }
-            let take_in = move |shard: &mut Shard, _: &mut ShardIo| {
-                shard.metrics.stats.counters.keys_moved_in += moving.len() as u64;
-                shard.data.keyspace.take_in(moving);
-            };
-            ask(core, to, take_in).await;
-        }
         let belongings = core.with(|shard, _| shard.take_belongings(&slots));
         ask(core, to, |shard, _| shard.take_in_belongings(belongings)).await;
     }
 }
 
-/// What hangs on keys beside what they hold.
+/// The keys of some slots, and what hangs on them.
 struct Belongings {
+    keys: Moving,
     queues: Vec<MovedQueue>,
     versions: MovedVersions,
     readers: Vec<(Box<[u8]>, Readers)>,
@@ -303,6 +296,12 @@ impl Shard {
     /// How many slots each core has.
     pub fn slot_counts(&self) -> Vec<usize> {
         (0..self.slots.cores()).map(|core| self.slots.slots_of(core).len()).collect()
+    }
+
+    /// The work of moving all of this core's slots.
+    pub(super) fn transfers(&self) -> usize {
+        self.data.keyspace.transfers()
+            + (self.caching.table.keys() + self.data.own_expiries.len()) * TRANSFERS_AN_INDEXED_KEY
     }
 
     fn enter_phase(&mut self, phase: Phase) {
@@ -380,6 +379,7 @@ impl Shard {
     fn take_belongings(&mut self, slots: &Range<u16>) -> Belongings {
         let (queues, versions) = self.transactions.take_slots(slots);
         Belongings {
+            keys: self.data.keyspace.take_slots(slots),
             queues,
             versions,
             readers: self.caching.table.take_slots(slots),
@@ -388,7 +388,10 @@ impl Shard {
     }
 
     fn take_in_belongings(&mut self, belongings: Belongings) {
-        let Belongings { queues, versions, readers, expiries } = belongings;
+        let Belongings { keys, queues, versions, readers, expiries } = belongings;
+        let before = self.key_count();
+        self.data.keyspace.take_in(keys);
+        self.metrics.stats.counters.keys_moved_in += (self.key_count() - before) as u64;
         self.data.own_expiries.take_in(expiries);
         for (key, readers) in readers {
             readers.for_each(|reader| self.caching.table.remember(&key, reader));

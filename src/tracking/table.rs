@@ -97,6 +97,8 @@ struct Entry {
 #[derive(Debug, Default)]
 pub struct Table {
     entries: Vec<Entry>,
+    /// The slot of each entry, so that a move of slots reads only the keys that leave.
+    slots: Vec<u16>,
     index: HashTable<u32>,
     hasher: DefaultHashBuilder,
     /// Readers of all keys together.
@@ -133,6 +135,7 @@ impl Table {
         let at = entries.len() as u32;
         self.index.insert_unique(hash, at, |at| hasher.hash_one(&*entries[*at as usize].key));
         self.entries.push(Entry { key: key.into(), readers: Readers::new(tracker) });
+        self.slots.push(slot_of(key));
         self.items += 1;
     }
 
@@ -144,11 +147,16 @@ impl Table {
         Some(self.remove(at).readers)
     }
 
+    pub fn keys_outside(&self, slots: &Range<u16>) -> usize {
+        self.slots.iter().filter(|slot| !slots.contains(slot)).count()
+    }
+
     /// Forgets the keys in these slots; they and who had read them.
     pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(Box<[u8]>, Readers)> {
-        let keys = self.entries.iter().map(|entry| &entry.key).filter(|key| slots.contains(&slot_of(key)));
-        let keys: Vec<Box<[u8]>> = keys.cloned().collect();
-        keys.into_iter().filter_map(|key| self.take(&key).map(|readers| (key, readers))).collect()
+        let places: Vec<u64> =
+            (0..).zip(&self.slots).filter(|(_, slot)| slots.contains(slot)).map(|(at, _)| at).collect();
+        // From the back, as the last entry fills each gap.
+        places.into_iter().rev().filter_map(|at| self.take_any(at)).collect()
     }
 
     /// Forgets the key that `dice` falls on, any number; it and who had read it.
@@ -172,11 +180,13 @@ impl Table {
             }
         }
         let entry = self.entries.swap_remove(at as usize);
+        self.slots.swap_remove(at as usize);
         self.items -= entry.readers.len();
         // A table that has shrunk much gives its memory back.
         if self.entries.capacity() > 64 && self.entries.len() < self.entries.capacity() / 4 {
             let (entries, hasher) = (&mut self.entries, &self.hasher);
             entries.shrink_to(entries.len() * 2);
+            self.slots.shrink_to(entries.len() * 2);
             self.index.shrink_to(entries.len() * 2, |at| hasher.hash_one(&*entries[*at as usize].key));
         }
         entry

@@ -10,6 +10,8 @@
 //!
 //! Whatever takes a position takes one of the shard's range, unless it says otherwise.
 
+pub mod transfer;
+
 use std::ops::{Range, RangeInclusive};
 
 use super::arena::{Arena, CHUNK_CELLS};
@@ -18,10 +20,10 @@ use super::entry::Entry;
 use super::field_expiry::FieldExpiries;
 use super::hash::{Dice, Hasher, KeyHash, first_position, slot_at};
 use super::prefetch;
-use super::segment::{NEVER, Segment};
+use super::segment::{NEVER, Segment, summand};
 use super::snapshot::SnapshotProgress;
 use super::{NewCollection, NewStr};
-use crate::slots::{SLOTS, slot_of};
+use crate::slots::SLOTS;
 use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN};
 
 /// Random picks before a walk takes over; a pick fails on a sparse segment or chunk.
@@ -345,7 +347,7 @@ impl Table {
         }
         if let Some(at_ms) = old {
             self.uncount_expiry(place.segment, at_ms);
-            self.segments.get_mut(place.segment).forget_expiry();
+            self.segments.get_mut(place.segment).forget_expiry(at_ms);
         }
         if let Some(at_ms) = new {
             self.count_expiry(place.segment, at_ms);
@@ -354,13 +356,9 @@ impl Table {
     }
 
     fn count_expiry(&mut self, segment: u32, at_ms: u64) {
-        let chunk = segment as usize / CHUNK_CELLS;
-        if self.volatile_in_chunk.len() <= chunk {
-            self.volatile_in_chunk.resize(chunk + 1, 0);
-        }
-        self.volatile_in_chunk[chunk] += 1;
+        *self.volatile_near(segment) += 1;
         self.volatile += 1;
-        self.expiry_sum_ms += u128::from(at_ms);
+        self.expiry_sum_ms += u128::from(summand(at_ms));
         self.next_due_ms = self.next_due_ms.min(at_ms);
         self.walk_earliest_ms = self.walk_earliest_ms.min(at_ms);
     }
@@ -368,18 +366,24 @@ impl Table {
     fn uncount_expiry(&mut self, segment: u32, at_ms: u64) {
         self.volatile_in_chunk[segment as usize / CHUNK_CELLS] -= 1;
         self.volatile -= 1;
-        self.expiry_sum_ms -= u128::from(at_ms);
+        self.expiry_sum_ms -= u128::from(summand(at_ms));
     }
 
     fn move_volatile(&mut self, from: u32, to: u32, count: u32) {
         if count > 0 {
-            let (from, to) = (from as usize / CHUNK_CELLS, to as usize / CHUNK_CELLS);
-            if self.volatile_in_chunk.len() <= to {
-                self.volatile_in_chunk.resize(to + 1, 0);
-            }
-            self.volatile_in_chunk[from] -= count;
-            self.volatile_in_chunk[to] += count;
+            *self.volatile_near(from) -= count;
+            *self.volatile_near(to) += count;
         }
+    }
+
+    /// The count of entries with an expiry in a segment's chunk.
+    #[inline]
+    fn volatile_near(&mut self, segment: u32) -> &mut u32 {
+        let chunk = segment as usize / CHUNK_CELLS;
+        if self.volatile_in_chunk.len() <= chunk {
+            self.volatile_in_chunk.resize(chunk + 1, 0);
+        }
+        &mut self.volatile_in_chunk[chunk]
     }
 
     /// Makes the segment's bound exact after its due entries were removed.
@@ -479,88 +483,5 @@ fn stale(place: EntryPlace) -> ! {
     panic!("{place:?} was used after its entry went away")
 }
 
-// Slots that come and go
-
-impl Table {
-    /// Takes entries of these slots out, some `budget` of them and those of one segment more. Nothing is left of them when none come.
-    pub fn take_slots(&mut self, hasher: &Hasher, slots: &Range<u16>, budget: usize) -> Vec<Entry> {
-        let (first, last) = positions(slots);
-        let mut taken = Vec::new();
-        let mut at = self.enter(first).filter(|_| !slots.is_empty());
-        while let Some(position) = at.filter(|position| *position <= last && taken.len() < budget) {
-            let (number, end) = self.segment_at(position);
-            self.segment(number).iter().for_each(Entry::prefetch);
-            for bucket in (0..self.segment(number).len()).rev() {
-                let place = EntryPlace { segment: number, bucket };
-                if !slots.contains(&slot_of(self.entry(place).key())) {
-                    continue;
-                }
-                let entry = self.take(place);
-                if let Some(at_ms) = entry.field_expiry() {
-                    self.field_expiries.note(hasher.hash(entry.key()), Some(at_ms), None);
-                }
-                taken.push(entry);
-            }
-            self.tidy(position);
-            at = self.behind(end);
-        }
-        taken
-    }
-
-    /// The keys of these slots, and those that share a segment with them. Counting stops above `enough`.
-    pub fn most_keys_in(&self, slots: &Range<u16>, enough: usize) -> usize {
-        let mut count = 0;
-        for (segment, _) in self.segments_of(slots.clone()) {
-            count += segment.len();
-            if count > enough {
-                break;
-            }
-        }
-        count
-    }
-
-    /// The shard has other slots from now on. Nothing is in those that go.
-    pub fn set_slots(&mut self, slots: &Range<u16>) {
-        let (first, last) = positions(slots);
-        let (from, to) = (self.directory.first().max(first), self.directory.last().min(last));
-        debug_assert!(self.cut.is_none(), "a snapshot has still to write the table");
-        if from > to {
-            debug_assert_eq!(self.len, 0, "keys of other shards");
-            *self = Table::new(slots);
-            return;
-        }
-        for number in self.directory.narrow(from, to) {
-            let segment = self.segments.remove(number);
-            debug_assert_eq!(segment.len(), 0, "keys of other shards");
-            self.segment_table_bytes -= segment.table_bytes();
-        }
-        for end in [from, to] {
-            let segment = self.segments.get_mut(self.directory.find(end));
-            segment.depth = self.directory.least_depth(end, segment.depth);
-        }
-        let mut above = self.segment_at(to).1;
-        let mut below = from & !self.segment(self.directory.find(from)).free_bits();
-        self.directory.widen(first, last);
-        while above < last {
-            above = self.cover(above + 1, |start, free| start | free);
-        }
-        while below > first {
-            below = self.cover(below, |end, free| (end - 1) & !free);
-        }
-        self.directory.finish_range_change();
-        self.walk_at = 0;
-    }
-
-    /// Puts an empty segment beside a border between two segments, as large as that allows. Where it ends on the other side.
-    fn cover(&mut self, border: u64, end: impl Fn(u64, u64) -> u64) -> u64 {
-        let depth = (u64::BITS - border.trailing_zeros()) as u8;
-        let number = self.segments.insert(Segment::of_depth(depth));
-        let end = end(border, self.segment(number).free_bits());
-        self.directory.put(end, depth, number);
-        end
-    }
-}
-
 #[cfg(test)]
-#[path = "table_tests.rs"]
 mod tests;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::slots::{SLOTS, SlotMap};
+use crate::slots::{SLOTS, SlotMap, slot_of};
 use proptest::prelude::*;
 use std::time::Instant;
 
@@ -28,12 +28,16 @@ impl Table {
                 assert_eq!(entry.tag(), hash.tag());
                 if let Some(at_ms) = entry.expire_at_ms() {
                     assert!(segment.earliest_ms <= at_ms && self.next_due_ms <= at_ms);
-                    sum += u128::from(at_ms);
+                    sum += u128::from(summand(at_ms));
                     chunks[number as usize / CHUNK_CELLS] += 1;
                 }
             }
             let own = segment.iter().filter(|entry| entry.has_expiry()).count();
             assert_eq!(segment.volatile(), own);
+            assert_eq!(
+                segment.expiry_sum_ms(),
+                segment.iter().filter_map(Entry::expire_at_ms).map(summand).sum::<u64>()
+            );
             volatile += own;
             len += segment.len();
             bytes += segment.table_bytes();
@@ -152,17 +156,8 @@ proptest! {
                     let (giver, slots) = if next < bound { (0, next..bound) } else { (1, bound..next) };
                     let ranges = [from..next, next..to];
                     tables[1 - giver].set_slots(&ranges[1 - giver]);
-                    loop {
-                        let entries = tables[giver].take_slots(&hasher, &slots, 100);
-                        if entries.is_empty() {
-                            break;
-                        }
-                        for entry in entries {
-                            let hash = hasher.hash(entry.key());
-                            prop_assert!(slots.contains(&hash.slot));
-                            tables[1 - giver].insert(&hasher, hash, entry);
-                        }
-                    }
+                    let detached = tables[giver].detach(&hasher, &slots);
+                    tables[1 - giver].attach(&hasher, detached);
                     tables[giver].set_slots(&ranges[giver]);
                     bound = next;
                 }
@@ -293,5 +288,26 @@ fn million_keys() {
             tables.iter().map(Table::segments).sum::<usize>(),
         );
         assert!(per_key(memory::used_bytes(), before.0) <= 30.0);
+    }
+}
+
+#[test]
+fn a_large_table_moves_by_whole_segments_in_either_direction() {
+    let hasher = Hasher::new(7);
+    let mut tables = [Table::new(&(0..SLOTS)), Table::new(&(SLOTS..SLOTS))];
+    (0..100_000).for_each(|n| fill(&mut tables[0], &hasher, name(n), (n % 5 == 0).then_some(u64::MAX >> (1 + n % 60))));
+    let (segments, tagged, mut border) = (tables[0].segments(), slot_of(b"tag"), SLOTS);
+    for next in [SLOTS - 1, tagged + 1, tagged, 1, 0, tagged, tagged + 1, 77, SLOTS] {
+        let (giver, slots) = if next < border { (0, next..border) } else { (1, border..next) };
+        let ranges = [0..next, next..SLOTS];
+        assert!(tables[giver].transfers_of(&slots, usize::MAX) < segments + 300);
+        tables[1 - giver].set_slots(&ranges[1 - giver]);
+        let detached = tables[giver].detach(&hasher, &slots);
+        tables[1 - giver].attach(&hasher, detached);
+        tables[giver].set_slots(&ranges[giver]);
+        border = next;
+        tables.iter().for_each(|table| table.check(&hasher));
+        assert_eq!(tables[0].len() + tables[1].len(), 100_000);
+        assert!(tables[0].segments() + tables[1].segments() < segments + 100);
     }
 }

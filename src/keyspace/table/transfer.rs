@@ -1,0 +1,175 @@
+//! Slots that leave one table for another. All tables of a node order keys alike, so a segment fits into the other table as it is.
+//!
+//! Entries are read only in the two segments at the ends of the range, and in a table with expiring fields, whose index has to follow them.
+//! Work is counted in *transfers*: one for each segment and for each entry that is read.
+
+use std::ops::Range;
+
+use super::{EntryPlace, Table, positions};
+use crate::keyspace::entry::Entry;
+use crate::keyspace::hash::{Hasher, KeyHash};
+use crate::keyspace::segment::Segment;
+use crate::slots::slot_of;
+
+/// Keys between two tables.
+#[derive(Debug, Default)]
+pub struct Detached {
+    /// Each with the first position that it covers.
+    segments: Vec<(u64, Segment)>,
+    /// The earliest field expiry of hashes in those segments.
+    field_expiries: Vec<(KeyHash, u64)>,
+    /// From segments that cover other slots too.
+    entries: Vec<Entry>,
+}
+
+impl Table {
+    /// The transfers that moving all slots takes.
+    pub fn transfers(&self) -> usize {
+        self.segments() + if self.field_expiries.is_empty() { 0 } else { self.len }
+    }
+
+    /// Those of some slots. Counting stops above `enough`.
+    pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
+        let mut count = 0;
+        for (segment, covered) in self.segments_of(slots.clone()) {
+            let is_whole = slots.contains(covered.start()) && slots.contains(covered.end());
+            count += if is_whole && self.field_expiries.is_empty() { 1 } else { 1 + segment.len() };
+            if count > enough {
+                break;
+            }
+        }
+        count
+    }
+
+    /// Takes the keys of these slots out. [`Table::set_slots`] frees the empty segments that this leaves.
+    pub fn detach(&mut self, hasher: &Hasher, slots: &Range<u16>) -> Detached {
+        let (first, last) = positions(slots);
+        let mut detached = Detached::default();
+        let mut at = self.enter(first).filter(|_| !slots.is_empty());
+        while let Some(position) = at.filter(|position| *position <= last) {
+            let (number, end) = self.segment_at(position);
+            let start = position & !self.segment(number).free_bits();
+            if start < first || end > last {
+                self.detach_entries(hasher, number, slots, &mut detached.entries);
+            } else if self.segment(number).len() > 0 {
+                let segment = self.replace_segment(number, Segment::default());
+                if !self.field_expiries.is_empty() {
+                    self.detach_field_expiries(hasher, &segment, &mut detached.field_expiries);
+                }
+                detached.segments.push((start, segment));
+            }
+            at = self.behind(end);
+        }
+        [first, last].into_iter().for_each(|end| self.tidy(self.nearest(end)));
+        detached
+    }
+
+    fn detach_entries(&mut self, hasher: &Hasher, segment: u32, slots: &Range<u16>, entries: &mut Vec<Entry>) {
+        for bucket in (0..self.segment(segment).len()).rev() {
+            let place = EntryPlace { segment, bucket };
+            if slots.contains(&slot_of(self.entry(place).key())) {
+                let entry = self.take(place);
+                self.field_expiries.note(hasher.hash(entry.key()), entry.field_expiry(), None);
+                entries.push(entry);
+            }
+        }
+    }
+
+    fn detach_field_expiries(&mut self, hasher: &Hasher, segment: &Segment, expiries: &mut Vec<(KeyHash, u64)>) {
+        segment.iter().for_each(Entry::prefetch);
+        for entry in segment.iter() {
+            if let Some(at_ms) = entry.field_expiry() {
+                let hash = hasher.hash(entry.key());
+                self.field_expiries.note(hash, Some(at_ms), None);
+                expiries.push((hash, at_ms));
+            }
+        }
+    }
+
+    /// Takes in keys of slots that this table has got with [`Table::set_slots`].
+    pub fn attach(&mut self, hasher: &Hasher, Detached { segments, field_expiries, mut entries }: Detached) {
+        for (start, segment) in segments {
+            match self.vacancy(hasher, start, start | segment.free_bits()) {
+                Some(number) => drop(self.replace_segment(number, segment)),
+                None => entries.extend(segment.into_entries()),
+            }
+        }
+        for (hash, at_ms) in field_expiries {
+            self.field_expiries.note(hash, None, Some(at_ms));
+        }
+        for entry in entries {
+            self.insert(hasher, hasher.hash(entry.key()), entry);
+        }
+    }
+
+    /// Splits until an empty segment covers exactly these positions. `None` if several cover them already.
+    fn vacancy(&mut self, hasher: &Hasher, first: u64, last: u64) -> Option<u32> {
+        let mut number = self.directory.find(first);
+        loop {
+            let segment = self.segment(number);
+            let (start, end) = (self.nearest(first & !segment.free_bits()), self.nearest(first | segment.free_bits()));
+            if start == first && end <= last {
+                return (end == last && segment.len() == 0).then_some(number);
+            }
+            number = self.split(hasher, first, number);
+        }
+    }
+
+    /// Puts a segment in the place of another one, and keeps the table's counts exact.
+    fn replace_segment(&mut self, number: u32, mut new: Segment) -> Segment {
+        let old = std::mem::take(self.segments.get_mut(number));
+        // Each core counts its own snapshot epochs.
+        (new.depth, new.version) = (old.depth, old.version);
+        self.len = self.len - old.len() + new.len();
+        self.segment_table_bytes = self.segment_table_bytes - old.table_bytes() + new.table_bytes();
+        self.volatile = self.volatile - old.volatile() + new.volatile();
+        let near = self.volatile_near(number);
+        *near = *near - old.volatile() as u32 + new.volatile() as u32;
+        self.expiry_sum_ms = self.expiry_sum_ms - u128::from(old.expiry_sum_ms()) + u128::from(new.expiry_sum_ms());
+        self.next_due_ms = self.next_due_ms.min(new.earliest_ms);
+        self.walk_earliest_ms = self.walk_earliest_ms.min(new.earliest_ms);
+        *self.segments.get_mut(number) = new;
+        old
+    }
+
+    /// The shard has other slots from now on. Nothing is in those that go.
+    pub fn set_slots(&mut self, slots: &Range<u16>) {
+        let (first, last) = positions(slots);
+        let (from, to) = (self.directory.first().max(first), self.directory.last().min(last));
+        debug_assert!(self.cut.is_none(), "a snapshot has still to write the table");
+        if from > to || self.len == 0 {
+            debug_assert_eq!(self.len, 0, "keys of other shards");
+            *self = Table::new(slots);
+            return;
+        }
+        for number in self.directory.narrow(from, to) {
+            let segment = self.segments.remove(number);
+            debug_assert_eq!(segment.len(), 0, "keys of other shards");
+            self.segment_table_bytes -= segment.table_bytes();
+        }
+        for end in [from, to] {
+            let segment = self.segments.get_mut(self.directory.find(end));
+            segment.depth = self.directory.least_depth(end, segment.depth);
+        }
+        let mut above = self.segment_at(to).1;
+        let mut below = from & !self.segment(self.directory.find(from)).free_bits();
+        self.directory.widen(first, last);
+        while above < last {
+            above = self.cover(above + 1, |start, free| start | free);
+        }
+        while below > first {
+            below = self.cover(below, |end, free| (end - 1) & !free);
+        }
+        self.directory.finish_range_change();
+        self.walk_at = 0;
+    }
+
+    /// Puts an empty segment beside a border between two segments, as large as that allows. Where it ends on the other side.
+    fn cover(&mut self, border: u64, end: impl Fn(u64, u64) -> u64) -> u64 {
+        let depth = (u64::BITS - border.trailing_zeros()) as u8;
+        let number = self.segments.insert(Segment::of_depth(depth));
+        let end = end(border, self.segment(number).free_bits());
+        self.directory.put(end, depth, number);
+        end
+    }
+}
