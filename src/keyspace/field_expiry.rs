@@ -41,6 +41,10 @@ impl Default for FieldExpiries {
 }
 
 impl FieldExpiries {
+    pub fn len(&self) -> usize {
+        self.expiries.len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.expiries.is_empty()
     }

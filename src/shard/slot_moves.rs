@@ -35,12 +35,9 @@ use crate::transaction::waiters::{MovedQueue, Waiter};
 use crate::transaction::watch::{MovedVersions, Watched};
 
 /// Transfers (as a rule, segments of some 80 keys) that leave one core at once: a few milliseconds of standing still. One slot moves as a whole, even if it takes more.
-const TRANSFERS_A_STEP: usize = 8 * 1024;
+const TRANSFERS_A_STEP: usize = 4 * 1024;
 /// A slot that takes more stays where it is, unless the move is required.
 const TRANSFERS_A_SLOT: usize = 4 * TRANSFERS_A_STEP;
-/// What a key in the tracking table or among a replica's own expiries counts as.
-const TRANSFERS_AN_INDEXED_KEY: usize = 4;
-
 /// How often it is looked at least whether what is under way has ended. Where ticks are long, so is each look.
 const LEAST_LOOKS: usize = 3;
 /// The pause between two looks.
@@ -131,14 +128,10 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     let started = Instant::now();
     let (mut steps, mut outcome) = (0, Ok(()));
     while outcome.is_ok()
-        && let Some((next, transfers)) = next_step(core, target).await
+        && let Some(next) = next_step(core, target).await
     {
         let step_began = Instant::now();
-        outcome = if need == Need::Optional && transfers > TRANSFERS_A_SLOT {
-            Err(LARGE_SLOT)
-        } else {
-            take_step(core, next, need).await
-        };
+        outcome = take_step(core, next, need).await;
         steps += usize::from(outcome.is_ok());
         core.tasks.sleep(step_began.elapsed()).await;
     }
@@ -153,7 +146,7 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     outcome
 }
 
-/// Fails if an optional move to `target` would stop halfway, at a slot above [`TRANSFERS_A_SLOT`].
+/// Fails if `target` moves a slot above [`TRANSFERS_A_SLOT`].
 pub async fn check_slot_sizes(core: &Rc<Core<Shard>>, target: &SlotMap) -> Result<(), Error> {
     let map = target.clone();
     let look = move |shard: &mut Shard, _: &mut ShardIo| {
@@ -162,30 +155,15 @@ pub async fn check_slot_sizes(core: &Rc<Core<Shard>>, target: &SlotMap) -> Resul
     if on_all(core, look).await.contains(&true) { Err(LARGE_SLOT) } else { Ok(()) }
 }
 
-/// The next map on the way, and the most transfers that leave one core for it. `None` at the end of the way.
-async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<(SlotMap, usize)> {
+/// The next map on the way. `None` at the end of the way.
+async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> {
     let now = core.with(|shard, _| shard.slots.clone());
     if now == *target {
         return None;
     }
-    let a_slot = |shard: &mut Shard, _: &mut ShardIo| shard.transfers() / shard.data.keyspace.slots().len().max(1);
-    let most = on_all(core, a_slot).await.into_iter().max().unwrap_or(0);
-    // The guess by the average leaves some room; hash tags can make it far too large.
-    let mut slots = (TRANSFERS_A_STEP * 3 / 4 / (most + 1)).clamp(1, SLOTS.into()) as u16;
-    loop {
-        let next = now.towards(target, slots);
-        let map = next.clone();
-        let leaving = move |shard: &mut Shard, _: &mut ShardIo| {
-            let kept = map.slots_of(shard.id);
-            shard.data.keyspace.transfers_outside(&kept, TRANSFERS_A_SLOT)
-                + shard.caching.table.keys_outside(&kept) * TRANSFERS_AN_INDEXED_KEY
-        };
-        let transfers = on_all(core, leaving).await.into_iter().max().unwrap_or(0);
-        if transfers <= TRANSFERS_A_STEP || slots == 1 {
-            return Some((next, transfers));
-        }
-        slots /= 2;
-    }
+    let map = target.clone();
+    let slots = on_all(core, move |shard, _| shard.longest_step(&map)).await.into_iter().min().unwrap_or(1);
+    Some(now.towards(target, slots))
 }
 
 /// Lets everything come to its end, and the slots move.
@@ -298,10 +276,30 @@ impl Shard {
         (0..self.slots.cores()).map(|core| self.slots.slots_of(core).len()).collect()
     }
 
-    /// The work of moving all of this core's slots.
+    /// The work of moving all of this core's slots. A key in the tracking table or among a replica's own expiries counts as one transfer.
     pub(super) fn transfers(&self) -> usize {
-        self.data.keyspace.transfers()
-            + (self.caching.table.keys() + self.data.own_expiries.len()) * TRANSFERS_AN_INDEXED_KEY
+        self.data.keyspace.transfers() + self.caching.table.keys() + self.data.own_expiries.len()
+    }
+
+    /// By how many slots the borders can move towards `target` while this core stays within [`TRANSFERS_A_STEP`]; at least by one.
+    fn longest_step(&self, target: &SlotMap) -> u16 {
+        let own = self.slots.slots_of(self.id);
+        let fits = |slots: u16| {
+            let kept = self.slots.towards(target, slots).slots_of(self.id);
+            let staying = own.start.max(kept.start)..own.end.min(kept.end);
+            let expiries = self.data.own_expiries.len() * (own.len() - staying.len()) / own.len().max(1);
+            let keys = self.data.keyspace.transfers_outside(&kept, TRANSFERS_A_STEP);
+            keys + self.caching.table.keys_outside(&kept) + expiries <= TRANSFERS_A_STEP
+        };
+        if fits(SLOTS) {
+            return SLOTS;
+        }
+        let (mut longest, mut too_long) = (1u16, SLOTS);
+        while too_long - longest > 1 {
+            let middle = longest.midpoint(too_long);
+            if fits(middle) { longest = middle } else { too_long = middle }
+        }
+        longest
     }
 
     fn enter_phase(&mut self, phase: Phase) {

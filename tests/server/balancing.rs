@@ -42,15 +42,19 @@ fn cores_are_taken_into_service_and_out_of_it() {
 fn a_huge_slot_moves_only_on_demand() {
     let server = start(&["--shards-active", "2", "--shards-balance", "no"]);
     let mut conn = server.conn();
-    conn.ok("DEBUG POPULATE 69999 {a}");
-    // Without an expiring field it would take millions of keys.
-    conn.ok("HSETEX {a} EX 100000 FIELDS 1 f v");
+    // Without expiring fields it would take over a million keys.
+    conn.argv(&[
+        "EVAL",
+        "for n = 1, 20000 do redis.call('HSETEX', '{a}' .. n, 'EX', 100000, 'FIELDS', 1, 'f', 'v') end",
+        "1",
+        "a",
+    ]);
     conn.ok("CONFIG SET shards-active 0 shards-balance yes");
     wait_until("the move is put off", || server.log().contains("so many keys"));
     assert!(info_field(&mut conn, "shard1").expect("a line").starts_with("slots=8192,"), "nothing moves in vain");
     conn.ok("CONFIG SET shards 1");
     wait_for_active(&mut conn, 1);
-    assert_eq!(conn.ok("DBSIZE").int(), 70000);
+    assert_eq!(conn.ok("DBSIZE").int(), 20000);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Slots that leave one table for another. All tables of a node order keys alike, so a segment fits into the other table as it is.
 //!
 //! Entries are read only in the two segments at the ends of the range, and in a table with expiring fields, whose index has to follow them.
-//! Work is counted in *transfers*: one for each segment and for each entry that is read.
+//! Work is counted in *transfers*: one for each segment, about half a microsecond, and one for each entry that moves alone or has expiring fields.
 
 use std::ops::Range;
 
@@ -25,15 +25,20 @@ pub struct Detached {
 impl Table {
     /// The transfers that moving all slots takes.
     pub fn transfers(&self) -> usize {
-        self.segments() + if self.field_expiries.is_empty() { 0 } else { self.len }
+        self.segments() * self.transfers_a_segment()
+    }
+
+    /// On average. Reading its entries in search of expiring fields takes about as long as moving it.
+    fn transfers_a_segment(&self) -> usize {
+        1 + self.field_expiries.len().div_ceil(self.segments())
     }
 
     /// Those of some slots. Counting stops above `enough`.
     pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
-        let mut count = 0;
+        let (mut count, each) = (0, self.transfers_a_segment());
         for (segment, covered) in self.segments_of(slots.clone()) {
             let is_whole = slots.contains(covered.start()) && slots.contains(covered.end());
-            count += if is_whole && self.field_expiries.is_empty() { 1 } else { 1 + segment.len() };
+            count += if is_whole { each } else { 1 + segment.len() };
             if count > enough {
                 break;
             }
