@@ -14,7 +14,7 @@ use crate::base::memory;
 use crate::base::random::{random_hex, random_u64};
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
-use crate::config::{Config, IoDriver};
+use crate::config::{Balance, Config, IoDriver};
 use crate::observe::daemon::{self, Launcher, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
@@ -228,12 +228,14 @@ fn renamed_commands(config: &Config) -> Result<Commands, String> {
     Ok(commands)
 }
 
-/// How many shards a node has that was not told: one CPU is left to the replication executor, and to whatever else runs on the machine. With two CPUs
-/// a second shard would cost more, by the hops between them, than it adds.
-fn default_shards() -> usize {
+/// How many shards a node has that was not told: one CPU is left to the replication executor, and to whatever else runs on the machine. Of two CPUs that
+/// would be half, so a node that follows its load may use both.
+fn default_shards(config: &Config) -> usize {
     // Knows the quota of a container, which the affinity mask does not show.
-    let usable = std::thread::available_parallelism().map_or(1, usize::from);
-    (usable - 1).max(1)
+    match std::thread::available_parallelism().map_or(1, usize::from) {
+        2 if config.balance() == Balance::Yes => 2,
+        usable => (usable - 1).max(1),
+    }
 }
 
 /// The CPU of each executor, the replication executor last; `None` leaves it to the scheduler.
@@ -242,7 +244,7 @@ fn placement(config: &Config, cpus: &[usize]) -> Vec<Option<usize>> {
     let shards = match config.shards as usize {
         // It has no keys that cores could share.
         _ if config.sentinel.is_some() => 1,
-        0 => default_shards(),
+        0 => default_shards(config),
         shards => shards,
     };
     // More shards than CPUs share them, and are better left to the scheduler.

@@ -114,7 +114,7 @@ macro_rules! directives {
 }
 
 directives! {
-    /// The most cores that serve, one shard each; 0 is one less than there are CPUs for the process, by its affinity mask and its control group, and one at least. At run time no more than at the start.
+    /// The most cores that serve, one shard each; 0 is one less than there are CPUs for the process, by its affinity mask and its control group, and one at least; of two CPUs both, if shards follow the load. At run time no more than at the start.
     shards: u32 = ("shards", [], Kind::Number { min: 0, max: MAX_SHARDS }, "0", Runtime, Threads),
     /// How many of the shards serve; 0 leaves that to `shards-balance`.
     shards_active: u32 = ("shards-active", [], Kind::Number { min: 0, max: MAX_SHARDS }, "0", Runtime, Threads),

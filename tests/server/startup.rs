@@ -704,17 +704,22 @@ fn a_successor_gets_the_port_at_once() {
     }
 }
 
-/// One processor is left to others, also where a quota and not the affinity mask says how many there are.
+/// One processor is left to others, also where a quota and not the affinity mask says how many there are. Of two, the second is held in reserve.
 #[test]
 fn as_it_starts_a_node_leaves_a_processor_to_others() {
-    let server = Server::basalt(&[]);
-    if !server.is_basalt_or_say("the number of shards") {
-        return;
-    }
     let processors = std::thread::available_parallelism().unwrap().get();
-    let info = server.conn().cmd("INFO shards").text();
-    let shards = info.lines().filter(|line| line.starts_with("shard")).count();
-    assert_eq!(shards, processors.saturating_sub(1).max(1), "on {processors} processors:\n{info}");
+    let but_one = (processors - 1).max(1);
+    for (args, active, most) in
+        [(&[][..], 1, but_one.max(processors.min(2))), (&["--shards-balance", "no"], but_one, but_one)]
+    {
+        let server = Server::basalt(args);
+        if !server.is_basalt_or_say("the number of shards") {
+            return;
+        }
+        let info = server.conn().cmd("INFO shards").text();
+        assert_eq!(info.lines().filter(|line| line.starts_with("shard")).count(), most, "{info}");
+        assert!(info.contains(&format!("active_shards:{active}\r")), "{info}");
+    }
 }
 
 #[test]
