@@ -2,9 +2,11 @@
 """Cores that follow the load, beside fixed numbers of them. Load comes from redis-benchmark.
 
     bench/cores.py target/release/basalt loads|moves|hot|steady [--shards 2] [--rounds 3]
+    bench/cores.py target/release/basalt peer --peer redis-server    (needs memtier_benchmark)
 """
 import argparse
 import contextlib
+import itertools
 import random
 import resource
 import socket
@@ -16,6 +18,10 @@ PORT = 7390
 GET = "-r 100000 get key:__rand_int__"
 # A command that costs the server far more than the client, so that a second core can help on a small machine too.
 HEAVY = "-r 64 bitcount big:__rand_int__"
+
+
+def cpu_seconds(process):
+    return time.clock_gettime(~process.pid << 3 | 2)
 
 
 class Node:
@@ -40,8 +46,7 @@ class Node:
 
     def throughput(self, seconds):
         """Thousand requests a second, and microseconds of processor time for each."""
-        process_clock = ~self.process.pid << 3 | 2
-        read = lambda: (self.info("total_commands_processed"), time.clock_gettime(process_clock), time.monotonic())
+        read = lambda: (self.info("total_commands_processed"), cpu_seconds(self.process), time.monotonic())
         before = read()
         time.sleep(seconds)
         requests, cpu, elapsed = (now - then for now, then in zip(read(), before))
@@ -58,8 +63,8 @@ class Node:
 
 
 @contextlib.contextmanager
-def running(words):
-    with subprocess.Popen(words, stdout=subprocess.DEVNULL) as process:
+def running(words, **options):
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, **options) as process:
         try:
             yield process
         finally:
@@ -67,8 +72,8 @@ def running(words):
 
 
 @contextlib.contextmanager
-def start(options):
-    with running([args.binary, "--save", "", *f"--port {PORT} --enable-debug-command yes {options}".split()]) as process:
+def start(options, binary=None):
+    with running([binary or args.binary, "--save", "", *f"--port {PORT} --enable-debug-command yes {options}".split()]) as process:
         node = Node(process)
         node.ask("""eval "for n = 0, 99999 do redis.call('set', ('key:%012d'):format(n), ('x'):rep(64)) end" 0""")
         for n in range(64):
@@ -126,7 +131,7 @@ def hot():
 
 
 def moves():
-    for keys, prefix in (1_000_000, "key"), (20_000_000, "key"), (2_000_000, "{a}"):
+    for keys, prefix in (1_000_000, "key"), (20_000_000, "key"), (900_000, "{a}"):
         with start(f"--shards {args.shards} --shards-active 1") as node:
             node.ask(f"debug populate {keys} {prefix}")
             with load(f"-c 50 {GET}"):
@@ -145,12 +150,37 @@ def steady():
             print(f"minute {minute}: {rate:.0f}k/s on {node.info('active_shards')}, {node.info('rebalances')} changes so far", flush=True)
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (loads, moves, hot, steady)}
+def peer():
+    """Both as they start. A generator thread that is always busy measures itself, not the server."""
+    memtier = f"memtier_benchmark -s 127.0.0.1 -p {PORT} -d 64 --key-maximum 100000 --distinct-client-seed --test-time 60"
+    generators = {
+        "memtier, 4 threads": memtier + " --pipeline {}",
+        "memtier, 1 thread": memtier + " -t 1 --pipeline {}",
+        "redis-benchmark": f"redis-benchmark -p {PORT} -n 2000000000 -P {{}} {GET}",
+    }
+
+    def measure(binary, command):
+        with start("", binary) as node:
+            node.ask("""eval "for n = 0, 100000 do redis.call('set', 'memtier-' .. n, ('x'):rep(64)) end" 0""")
+            with running(command.split(), stderr=subprocess.DEVNULL) as generator:
+                time.sleep(1)
+                before = cpu_seconds(generator)
+                return *node.throughput(1), cpu_seconds(generator) - before
+
+    for (name, command), pipeline in itertools.product(generators.items(), (1, 16)):
+        rounds = [[measure(binary, command.format(pipeline)) for binary in (args.binary, args.peer)] for _ in range(args.rounds)]
+        rates, times = ([ours[n] / theirs[n] for ours, theirs in rounds] for n in (0, 1))
+        print(f"{name}, pipeline {pipeline}: {median(rates):.2f} of the peer's throughput ({min(rates):.2f} to {max(rates):.2f}) for {median(times):.2f} of its",
+              f"processor time; the generator uses {median(ours[2] for ours, _ in rounds):.2f} processors", flush=True)
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (loads, moves, hot, steady, peer)}
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("binary")
 parser.add_argument("scenario", choices=SCENARIOS)
 parser.add_argument("--shards", type=int, default=2)
 parser.add_argument("--rounds", type=int, default=3)
+parser.add_argument("--peer", default="redis-server")
 args = parser.parse_args()
 resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 SCENARIOS[args.scenario]()

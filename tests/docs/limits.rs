@@ -211,6 +211,13 @@ pub fn of_a_node() -> String {
             effect("The others of its core have their turn before it goes on."),
         ),
         (
+            "command time of all heavy clients in one tick: beside light ones; alone",
+            format!("{} µs; {} µs", shard::SLICE_NS / 1000, shard::LONG_SLICE_NS / 1000),
+            effect(
+                "The same, when the command that passes it is done. On a saturated core they get a fifth to a half of the time.",
+            ),
+        ),
+        (
             "replies to commands of one connection in one turn",
             bytes(shard::OUTPUT_A_TURN_BYTES),
             effect("The same, when the command that passes it is done."),

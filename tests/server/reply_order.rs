@@ -131,3 +131,28 @@ fn replies_are_sent_while_a_later_command_waits() {
     wait_until("the script is killed", || server.conn().cmd("SCRIPT KILL") == ok());
     assert_eq!(conn.read().unwrap(), ok());
 }
+
+/// The pipeline fits one read, so without time slices nobody could see it half done.
+#[test]
+fn a_light_client_is_served_within_the_pipeline_of_a_heavy_one() {
+    const PAIRS: i64 = 100;
+    let server = Server::basalt(&["--shards", "2"]);
+    let (mut heavy, mut light) = (server.conn(), server.conn());
+    // One tag for each core.
+    for tag in ["{a}", "{b}"] {
+        heavy.ok(&format!("SETRANGE {tag} 100000 x"));
+        let (pipeline, mut count) = (format!("BITCOUNT {tag}\r\nINCR {tag}n\r\n").repeat(PAIRS as usize), 0);
+        wait_until("the light client sees half of a pipeline", || {
+            heavy.send_raw(pipeline.as_bytes()).unwrap();
+            let mut seen = count;
+            while seen == count {
+                seen = light.ok(&format!("INCRBY {tag}n 0")).int();
+            }
+            for _ in 0..PAIRS {
+                count += 1;
+                assert_eq!([(); 2].map(|()| heavy.read().unwrap().int()), [4, count]);
+            }
+            seen < count
+        });
+    }
+}
