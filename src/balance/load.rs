@@ -81,7 +81,8 @@ impl Load {
     /// Whether connections, pipeline depth and the cost of a command are alike. They depend little on the number of cores.
     pub fn has_shape_of(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
-        is_near(a.clients + 1.0, b.clients + 1.0)
+        // A few clients more or less may be a monitor or an operator.
+        is_near(a.clients + 4.0, b.clients + 4.0)
             && is_near(a.commands * (b.reads + 1.0), b.commands * (a.reads + 1.0))
             // Twice the tolerance: this one varies with the speed of the machine.
             && is_near((a.executing * b.commands).sqrt(), (b.executing * a.commands).sqrt())

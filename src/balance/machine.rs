@@ -113,7 +113,12 @@ impl Machine {
         total.executing = total.commands * load.command / 1e6;
         total.clients = load.connections as f64;
         let client = if load.local_client { rounds * run.client_time() } else { 0.0 };
-        State { total, idle: (self.processors as f64 - load.neighbours as f64 - total.busy - client).max(0.0) }
+        let unshared = self.processors.saturating_sub(load.neighbours);
+        let used = |core: &Core| core.tally.busy / (core.done.max(run.now) - core.began).max(1.0);
+        State {
+            total,
+            idle: (unshared as f64 - run.cores.iter().take(unshared).map(used).sum::<f64>() - client).max(0.0),
+        }
     }
 }
 

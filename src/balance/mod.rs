@@ -27,8 +27,11 @@ use load::{Load, SETTLED_MS, Window};
 
 /// Processors in use below which one core is enough, and borders are not worth moving.
 pub const WARM: f64 = 0.5;
-/// Cores that are needed again within this time were given back too early. Also the longest delay that this causes.
+/// Cores that are needed again within this time were given back too early. Each time they are then kept twice as long, up to the second.
 const REGRET_MS: u64 = 60_000;
+const LONGEST_HOLD_MS: u64 = 600_000;
+/// How long other threads must have taken the processors before cores are given back for that: short jobs come and go.
+const CONTENTION_MS: u64 = 10_000;
 /// Keys that cross one border in a millisecond: 0.15 µs each, at half duty.
 const KEYS_PER_MS: u64 = 3_300;
 /// A load must have lasted this many times as long as the move that it calls for.
@@ -134,6 +137,7 @@ impl Balancer {
         let is_lull = cores < active && !matches!(reason, Reason::Overshoot | Reason::Loss);
         if cores == active
             || load.age_ms < PATIENCE * move_ms(sample.keys, active.abs_diff(cores))
+            || (reason == Reason::Contention && now_ms < self.needed_ms + CONTENTION_MS)
             || (is_lull && now_ms < self.needed_ms + self.hold_ms)
         {
             return None;
@@ -144,7 +148,7 @@ impl Balancer {
             && let Some(released_ms) = self.released_ms.take()
         {
             let lull_ms = now_ms - released_ms;
-            self.hold_ms = if lull_ms < REGRET_MS { (2 * (self.hold_ms + lull_ms)).min(REGRET_MS) } else { 0 };
+            self.hold_ms = if lull_ms < REGRET_MS { (2 * (self.hold_ms + lull_ms)).min(LONGEST_HOLD_MS) } else { 0 };
         }
         self.count.leave(load, reason);
         Some((cores, reason))
