@@ -60,7 +60,7 @@ impl Heat {
         let active = sample.active;
         let is_enough = self.batch.len() >= (BATCH_PER_CORE * active).min(BATCH_LIMIT)
             || self.batch_micros >= BATCH_MICROS_PER_CORE * active as u64;
-        if is_enough && self.batch_ms >= BATCH_MS.max(PATIENCE * move_ms(sample.keys, 1)) {
+        if is_enough && self.batch_ms >= BATCH_MS.max(PATIENCE * move_ms(sample.transfers, 1, 2)) {
             self.older = std::mem::replace(&mut self.newer, Profile::new(std::mem::take(&mut self.batch)));
             (self.batch_ms, self.batch_micros, self.is_fresh) = (0, 0, true);
             let [older, newer] = [&self.older, &self.newer].map(|profile| profile.hot_slots(ISOLATING_CORES).pop());

@@ -63,7 +63,8 @@ pub struct Sample {
     pub processors: Option<f64>,
     /// Slot and microseconds of sampled commands. Slots may repeat.
     pub heat: Vec<(u16, u32)>,
-    pub keys: usize,
+    /// The work of moving all slots, in segments and single keys that change tables.
+    pub transfers: usize,
 }
 
 /// The average of samples.

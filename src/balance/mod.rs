@@ -32,8 +32,8 @@ const REGRET_MS: u64 = 60_000;
 const LONGEST_HOLD_MS: u64 = 600_000;
 /// How long other threads must have taken the processors before cores are given back for that: short jobs come and go.
 const CONTENTION_MS: u64 = 10_000;
-/// Keys that cross one border in a millisecond: 0.15 µs each, at half duty.
-const KEYS_PER_MS: u64 = 3_300;
+/// Transfers that a core hands over in a millisecond: 0.5 µs each, at half duty.
+const TRANSFERS_PER_MS: u64 = 1_000;
 /// A load must have lasted this many times as long as the move that it calls for.
 const PATIENCE: u64 = 4;
 /// The pause after a failed move. It doubles with each further failure.
@@ -136,7 +136,7 @@ impl Balancer {
         }
         let is_lull = cores < active && !matches!(reason, Reason::Overshoot | Reason::Loss);
         if cores == active
-            || load.age_ms < PATIENCE * move_ms(sample.keys, active.abs_diff(cores))
+            || load.age_ms < PATIENCE * move_ms(sample.transfers, active, cores)
             || (reason == Reason::Contention && now_ms < self.needed_ms + CONTENTION_MS)
             || (is_lull && now_ms < self.needed_ms + self.hold_ms)
         {
@@ -182,7 +182,7 @@ impl Reason {
     }
 }
 
-/// How long it takes to add or remove so many cores: for each of them, half of the keys cross a border.
-fn move_ms(keys: usize, cores: usize) -> u64 {
-    keys as u64 * cores as u64 / 2 / KEYS_PER_MS
+/// How long a change between two numbers of cores takes. Cores hand over in parallel, so the border that moves farthest decides.
+fn move_ms(transfers: usize, from: usize, to: usize) -> u64 {
+    (transfers * from.abs_diff(to) / from.max(to)) as u64 / TRANSFERS_PER_MS
 }

@@ -12,6 +12,7 @@ const ROUND_MS: u64 = 100;
 /// What the driver takes to spread the connections after a move.
 const SPREAD_MS: u64 = 80;
 const TEN_MINUTES_MS: u64 = 600_000;
+const KEYS_PER_TRANSFER: usize = 80;
 const HOT_SLOT: u16 = 5000;
 /// Relative standard deviations: of the machine's speed from sample to sample, of its drift, and of each counter by itself.
 const JITTER: f64 = 0.1;
@@ -48,7 +49,7 @@ impl Node {
             allowed: 1..=cores,
             active: 1,
             map: SlotMap::even_over(1, cores),
-            keys: 10_000,
+            keys: 1_000_000,
             heat_samples: 0,
             moves_fail: false,
             now_ms: 0,
@@ -123,7 +124,7 @@ impl Node {
             total,
             processors,
             heat,
-            keys: self.keys,
+            transfers: self.keys / KEYS_PER_TRANSFER,
         }
     }
 
@@ -132,8 +133,9 @@ impl Node {
         assert!((0..self.map.cores()).all(|core| slots.slots_of(core).is_empty() == (core >= active)), "{reason}");
         let reached = if self.moves_fail { self.map.towards(&slots, 100) } else { slots };
         let shift = |core| u64::from(self.map.slots_of(core).end.abs_diff(reached.slots_of(core).end));
-        let crossings = (0..reached.cores()).map(shift).sum::<u64>() * self.keys as u64 / u64::from(SLOTS);
-        self.now_ms += crossings / KEYS_PER_MS + SPREAD_MS;
+        let farthest = (0..reached.cores()).map(shift).max().unwrap();
+        let transfers = (self.keys / KEYS_PER_TRANSFER) as u64 * farthest / u64::from(SLOTS);
+        self.now_ms += transfers / TRANSFERS_PER_MS + SPREAD_MS;
         self.active = reached.core_of(SLOTS - 1) + 1;
         self.map = reached;
         self.changes += 1;
@@ -303,10 +305,10 @@ fn a_hot_slot_gets_its_own_core_and_even_heat_moves_nothing() {
 
 #[test]
 fn many_keys_move_only_for_a_lasting_load() {
-    let mut node = Node { keys: 20_000_000, ..Node::new(4, 0) };
-    node.run(Workload::closed(200, 1), 20_000);
+    let mut node = Node { keys: 200_000_000, ..Node::new(4, 0) };
+    node.run(Workload::closed(200, 1), 7_000);
     assert_eq!(node.changes, 0);
-    node.run(Workload::closed(200, 1), 300_000);
+    node.run(Workload::closed(200, 1), 30_000);
     assert_eq!((node.active, node.changes), (4, 1));
 }
 

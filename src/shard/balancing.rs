@@ -215,11 +215,11 @@ impl Driver {
         let now = *self.measured.insert(Instant::now());
         let (mut sample, mut busy) = (Sample { active: answers.len(), ..Sample::default() }, Vec::new());
         for answer in answers {
-            let (load, heat, keys) = answer.await?;
+            let (load, heat, transfers) = answer.await?;
             busy.push(load.busy);
             sample.total.add(&load, 1.0);
             sample.heat.extend(heat);
-            sample.keys += keys;
+            sample.transfers += transfers;
         }
         if self.core.with(|shard, _| shard.role()) == (Role::Replica { link_up: true }) {
             sample.total.clients += STREAM_CLIENTS;
