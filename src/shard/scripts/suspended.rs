@@ -34,6 +34,7 @@ pub struct Job {
     busy_locks: usize,
     /// What its transaction is for, while it waits for one.
     awaits: Option<Awaited>,
+    has_retried: bool,
 }
 
 enum Awaited {
@@ -67,6 +68,11 @@ impl Job {
         matches!(self.awaits, Some(Awaited::Keys(..)))
     }
 
+    /// Each script has one more attempt without the whole-node lock, if it has had to queue for that.
+    pub fn may_retry(&self) -> bool {
+        !self.has_retried
+    }
+
     pub fn is_from_primary(&self) -> bool {
         self.invocation.origin.applied
     }
@@ -92,7 +98,7 @@ impl Shard {
             is_killed: false,
             is_busy: false,
         });
-        let job = Job { invocation, batch, started, status, busy_locks: 0, awaits: None };
+        let job = Job { invocation, batch, started, status, busy_locks: 0, awaits: None, has_retried: false };
         self.go_on_with_script(io, Box::new(job), progress);
     }
 
@@ -104,7 +110,7 @@ impl Shard {
         transaction: Result<usize, Error>,
     ) {
         let progress = match (job.awaits.take(), transaction) {
-            (Some(Awaited::Locks(scope)), Ok(transaction)) => self.begin_locked(io, &mut job, scope, transaction),
+            (Some(Awaited::Locks(scope)), Ok(transaction)) => self.begin_again(io, &mut job, scope, Some(transaction)),
             (Some(Awaited::Locks(_)), Err(error)) => Progress::Ended(Ending::NotRun(error, CallResult::Rejected)),
             (Some(Awaited::Keys(mut attempt, keys)), Ok(transaction)) => {
                 attempt.footprint.add_fetched(keys, transaction);
@@ -119,7 +125,18 @@ impl Shard {
         self.go_on_with_script(io, job, progress);
     }
 
-    fn begin_locked(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: usize) -> Progress {
+    pub(in crate::shard) fn retry_script(&mut self, io: &mut ShardIo, mut job: Box<Job>) {
+        (job.has_retried, job.awaits) = (true, None);
+        // Only a transaction can wait for the end of a pause.
+        let progress = if self.gates.paused {
+            Progress::Waits(Scope::Everything)
+        } else {
+            self.begin_again(io, &mut job, Scope::DeclaredKeys, None)
+        };
+        self.go_on_with_script(io, job, progress);
+    }
+
+    fn begin_again(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: Option<usize>) -> Progress {
         self.metrics.begin_command();
         job.started = self.metrics.command_began();
         let args = job.batch.args(&job.batch.requests[0]);
@@ -132,12 +149,14 @@ impl Shard {
                     job.invocation = invocation;
                 }
                 Err(error) => {
-                    self.end_transaction(io, transaction);
+                    if let Some(transaction) = transaction {
+                        self.end_transaction(io, transaction);
+                    }
                     return Progress::Ended(Ending::NotRun(error, CallResult::Failed));
                 }
             }
         }
-        self.attempt(io, &job.invocation, &args, scope, Some(transaction))
+        self.attempt(io, &job.invocation, &args, scope, transaction)
     }
 
     fn resume_script(&mut self, io: &mut ShardIo, job: &Job, mut attempt: Attempt) -> Progress {

@@ -55,3 +55,15 @@ fn a_function_that_was_deleted_while_its_call_waited_does_not_run() {
     world.settle();
     assert_eq!(world.replies(caller), "-ERR Function not found ");
 }
+
+#[test]
+fn one_whole_node_lock_does_not_force_all_later_scripts_to_take_it() {
+    const SCRIPT: &str = "EVAL \"return redis.call('incr', '{b}')\" 0\n";
+    let mut world = World::new(2);
+    world.send(world.connect(0), "MULTI\nDBSIZE\nEXEC");
+    let clients = [(); 10].map(|()| world.connect(0));
+    clients.iter().for_each(|client| world.send(*client, &SCRIPT.repeat(20)));
+    world.settle();
+    assert!(clients.iter().any(|client| world.replies(*client).ends_with(":200 ")));
+    assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.scripts_restarted), 10);
+}

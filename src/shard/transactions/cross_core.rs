@@ -452,7 +452,10 @@ impl Shard {
                 self.refuse_waiters(io);
             }
             if !self.transactions.under_way.is_waiting() && self.transactions.ready_keys.ready.is_empty() {
-                return;
+                if self.transactions.under_way.waiting_whole.is_empty() || self.transactions.under_way.whole.is_some() {
+                    return;
+                }
+                self.retry_next_script(io);
             }
             for (work, error) in std::mem::take(&mut self.transactions.under_way.refused) {
                 self.refuse_work(io, work, error);
@@ -510,7 +513,7 @@ impl Shard {
 
     /// Begins what locks every key there is, when those before it on this core are through. Its number, if it has begun.
     pub(in crate::shard) fn begin_whole(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> Option<usize> {
-        if self.transactions.under_way.whole.is_some() {
+        if self.transactions.under_way.whole.is_some() || !self.transactions.under_way.waiting_whole.is_empty() {
             self.transactions.under_way.waiting_whole.push_back((plan.into_parts(), work));
             return None;
         }
@@ -518,13 +521,29 @@ impl Shard {
         self.transactions.under_way.whole
     }
 
-    /// Begins the next of those, if none is under way.
+    /// Begins the next of those, if none is under way. A script that may do without is left to [`Shard::retry_next_script`].
     pub(super) fn begin_next_whole(&mut self, io: &mut ShardIo) {
         while self.transactions.under_way.whole.is_none()
             && let Some((parts, work)) = self.transactions.under_way.waiting_whole.pop_front()
         {
+            if matches!(&work, Work::Script(job) if job.may_retry()) {
+                self.transactions.under_way.waiting_whole.push_front((parts, work));
+                return io.tick_again();
+            }
             self.transactions.under_way.whole = self.begin_late(io, parts, work);
         }
+    }
+
+    /// Lets the script at the head of that queue try without the whole-node lock: what was in its way may have been only the lock before it. Otherwise one
+    /// such lock would force every later script with undeclared keys to take it too, for as long as they keep coming.
+    #[cold]
+    fn retry_next_script(&mut self, io: &mut ShardIo) {
+        match self.transactions.under_way.waiting_whole.pop_front() {
+            Some((_, Work::Script(job))) if job.may_retry() => self.retry_script(io, job),
+            Some(other) => self.transactions.under_way.waiting_whole.push_front(other),
+            None => {}
+        }
+        self.begin_next_whole(io);
     }
 
     /// Begins what has waited for its turn, unless its client is gone. Its number.
