@@ -29,6 +29,8 @@ pub struct CoreLoad {
     /// Commands sent to other cores, and the batches that carried them.
     pub hops: f64,
     pub batches: f64,
+    /// Commands with keys in several slots, blocks and scripts, whether or not they have crossed cores.
+    pub coordinated: f64,
     /// Times that it went to sleep.
     pub parks: f64,
     /// Connections in use, and those of them that wait for their turn or for another core at the end of the sample.
@@ -45,6 +47,7 @@ impl CoreLoad {
         self.reads += weight * other.reads;
         self.hops += weight * other.hops;
         self.batches += weight * other.batches;
+        self.coordinated += weight * other.coordinated;
         self.parks += weight * other.parks;
         self.clients += weight * other.clients;
         self.queued += weight * other.queued;

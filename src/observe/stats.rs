@@ -79,6 +79,8 @@ counters! {
     /// The parts of `commands_processed` and `command_nanos` that scripts have called.
     nested_commands,
     nested_nanos,
+    /// Commands with keys in several slots, blocks and scripts: on several cores each of them stops its pipeline.
+    coordinated_commands,
     /// Commands sent to the core that owns their keys, and commands executed for another core.
     remote_commands_sent,
     remote_commands_executed,

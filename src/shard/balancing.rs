@@ -100,6 +100,7 @@ impl Shard {
             reads: rate(|all| all.reads_processed),
             hops: rate(|all| all.remote_commands_sent),
             batches: rate(|all| all.batches_sent),
+            coordinated: rate(|all| all.coordinated_commands),
             parks,
             clients,
             queued,

@@ -397,7 +397,7 @@ impl Shard {
     }
 
     #[inline]
-    fn place(&self, id: CommandId, args: &Args<'_>, slot: Option<u16>) -> Location {
+    fn place(&mut self, id: CommandId, args: &Args<'_>, slot: Option<u16>) -> Location {
         let slots = &self.slots;
         if slots.cores() == 1 {
             return if matches!(self.dispatch.route(id), Route::Blocking) { Location::Blocks } else { Location::Here };
@@ -412,11 +412,14 @@ impl Shard {
             Route::Many if looks_elsewhere(self.commands.get(id).name, args) => Location::Elsewhere,
             route @ (Route::Many | Route::Blocking) => {
                 let mut first = None;
-                let mut several = false;
+                let (mut several, mut first_slot, mut several_slots) = (false, None, false);
                 let found = keys::for_each_key(self.commands.get(id), args, |index| {
-                    let shard = slots.core_of_key(args.get(index));
+                    let slot = slots::slot_of(args.get(index));
+                    let shard = slots.core_of(slot);
+                    several_slots |= *first_slot.get_or_insert(slot) != slot;
                     several |= *first.get_or_insert(shard) != shard;
                 });
+                self.metrics.stats.counters.coordinated_commands += u64::from(several_slots);
                 match (found, several) {
                     (Ok(()), true) => Location::Many,
                     // It may not wait on another core than its client's.

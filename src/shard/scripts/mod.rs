@@ -3,7 +3,8 @@
 //!
 //! A script runs on the core that has all its declared keys, without a lock; if they are on several, on its client's core with the keys checked out. It
 //! locks what it has touched only when it is suspended: to fetch an undeclared key from another core, or because its time slice is over. It never waits
-//! for a lock while it holds one. Where a key is somebody else's, its writes are undone and it runs again under the whole-node lock.
+//! for a lock while it holds one. Where a key is somebody else's, its writes are undone and it runs again under the whole-node lock; if it has
+//! to queue for that, it first tries once more without.
 //!
 //! Guarantees
 //! - scripts are strictly serialisable with all other commands, and run in their place in a pipeline
@@ -186,6 +187,8 @@ impl Shard {
         let in_block = client.session.modes.in_block;
         if in_block {
             self.metrics.begin_command();
+        } else {
+            self.metrics.stats.counters.coordinated_commands += 1;
         }
         let started = self.metrics.command_began();
         client.wrote |= !self.commands.get(id).flags.has(Flags::READONLY);

@@ -154,6 +154,7 @@ impl Shard {
             log,
         };
         client.block.running = Some(Box::new(running));
+        self.metrics.stats.counters.coordinated_commands += 1;
         self.place_block(io, client, watched, needs);
         Ok(())
     }
