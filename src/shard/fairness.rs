@@ -4,7 +4,8 @@
 //! in [`super::held_back`].
 //!
 //! Guarantees
-//! - heavy clients delay a light one's command by about one slice on each core that it passes; a command, block or script is never interrupted
+//! - heavy clients delay a light one's command by about one slice on each core that it passes; a command, block or script is never interrupted,
+//!   nor is the last turn of a broken connection
 //! - heavy work that waits has a slice at least every second tick, and a fifth to a half of a saturated core
 //! - a client is in the run queue exactly while it has [`PauseReason::SLICE`]
 
@@ -38,7 +39,9 @@ pub struct Fairness {
 }
 
 impl Fairness {
-    pub fn begin_tick(&mut self, now_ms: u64) {
+    pub fn begin_tick(&mut self, now_ms: u64, has_heavy_work: bool) {
+        // Work can also leave the queues outside a slice.
+        self.waiting_since = self.waiting_since.filter(|_| has_heavy_work);
         if std::mem::take(&mut self.has_served_light) {
             self.light_seen_ms = now_ms;
         }
@@ -134,6 +137,19 @@ impl Shard {
             let is_cut_short = !self.has_slice_left() && self.has_heavy_work();
             self.fairness.waiting_since = is_cut_short.then(clock::ticks);
         }
+    }
+
+    /// Runs the input of a broken connection that only waits for a slice. A client may send commands and close without reading the replies.
+    #[cold]
+    pub(super) fn run_last_turn(&mut self, io: &mut ShardIo, socket: SocketId) {
+        self.with_connection(socket, |shard, connection| {
+            if connection.client.paused_by.has(PauseReason::SLICE) {
+                shard.fairness.dequeue(&mut connection.client);
+                shard.fairness.slice_ns = u64::MAX;
+                shard.receive(io, connection, &[]);
+                shard.fairness.slice_ns = 0;
+            }
+        });
     }
 
     pub(super) fn has_slice_left(&self) -> bool {

@@ -291,7 +291,8 @@ fn the_query_buffer_is_what_is_not_read_yet() {
         let members: Vec<String> = (0..20_000).map(|i| format!("{i:0100}")).collect();
         let command: Vec<&str> = ["SADD", "s"].into_iter().chain(members.iter().map(String::as_str)).collect();
         assert_eq!(conn.argv(&command), Reply::Int(20_000));
-        // It may be closed before all is sent.
+        // A new client, as a heavy one may have the whole command there before its turn. It may be closed before all is sent.
+        let mut conn = server.conn();
         let _ = conn.send(&["SET", "k", &"v".repeat(1_500_000)]);
         assert!(conn.closed());
     }

@@ -39,7 +39,10 @@ impl Shard {
             Event::Stopped { socket } => self.on_stopped(io, socket),
             Event::Ended { socket, error: None } => self.on_ended(io, socket),
             Event::Ended { socket, error: Some(error) } if tls::is_failure(&error) => self.fail_tls(io, socket, error),
-            Event::Ended { socket, error: Some(_) } | Event::SendFailed { socket, .. } => self.close(io, socket),
+            Event::Ended { socket, error: Some(_) } | Event::SendFailed { socket, .. } => {
+                self.run_last_turn(io, socket);
+                self.close(io, socket);
+            }
             Event::Accepted { listener, fd } => self.on_accepted(io, listener, fd),
             Event::AcceptFailed { error, .. } => {
                 warn!("Accepting a connection failed: {error}. Raise the limit of open files if there are too many.");
@@ -186,7 +189,8 @@ impl Shard {
             input.bytes.free();
         }
         let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
-        let held = input.parser.unread_bytes(&input.bytes) + queued;
+        // The backlog of a paused client does not count: one tick can receive more than the limit. `STALLED_INPUT_BYTES` bounds it.
+        let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });
         if held > self.config.client_query_buffer_limit as usize && !client.session.modes.applies {
             warn!("Closing client that reached max query buffer length: id={} addr={}", client.id, client.address());
             self.metrics.stats.counters.query_buffer_limit_disconnections += 1;
@@ -359,7 +363,7 @@ impl Shard {
 
     /// Those whose turn it is in this tick.
     pub fn resume_waiting(&mut self, io: &mut ShardIo) {
-        self.fairness.begin_tick(self.now_ms);
+        self.fairness.begin_tick(self.now_ms, self.has_heavy_work());
         let looks_for_stream = self.rest_late_reads(io);
         // A task may have ended a pause.
         self.go_on_after_pause(io);

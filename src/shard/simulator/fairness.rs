@@ -1,8 +1,12 @@
 //! Heavy clients beside light ones, by a clock on which every command takes the same time.
 
+use std::io::ErrorKind;
+use std::sync::Arc;
+
 use super::shards::key;
 use super::world::{Peer, World};
 use crate::base::clock;
+use crate::runtime::Event;
 use crate::shard::limits::SLICE_NS;
 use crate::types::dice::Dice;
 
@@ -81,4 +85,50 @@ fn commands_stay_in_order_while_a_client_becomes_heavy_and_light() {
     world.settle();
     assert!(numbers(&world.replies(client)).into_iter().eq(1..=sent));
     assert!(world.with(1, |shard, _| shard.metrics.stats.counters.heavy_slices) > 0);
+}
+
+/// Resets a heavy client in the middle of a pipeline of 500 increments.
+fn reset_within_pipeline(world: &mut World) {
+    let client = heavy_client(world);
+    world.send(client, &"INCR counter\n".repeat(500));
+    tick_all(world);
+    assert!(numbers(&world.replies(client)).len() < 500);
+    let reset = Event::Ended { socket: client.socket, error: Some(ErrorKind::ConnectionReset.into()) };
+    world.with(0, |shard, io| shard.on_event(io, reset));
+    world.settle();
+}
+
+#[test]
+fn input_that_waits_for_a_slice_survives_a_reset() {
+    let mut world = World::new(1);
+    reset_within_pipeline(&mut world);
+    let reader = world.connect(0);
+    world.send(reader, "INCRBY counter 0");
+    assert_eq!(numbers(&world.replies(reader)), [500]);
+}
+
+#[test]
+fn time_without_heavy_work_does_not_lengthen_the_next_slice() {
+    let mut world = World::new(1);
+    let client = heavy_client(&mut world);
+    reset_within_pipeline(&mut world);
+    clock::simulated::set_step(1000 * SLICE_NS);
+    tick_all(&mut world);
+    clock::simulated::set_step(SLICE_NS / COMMANDS_A_SLICE);
+    world.send(client, &"INCR counter\n".repeat(500));
+    tick_all(&mut world);
+    assert!(numbers(&world.replies(client)).len() < 500);
+}
+
+#[test]
+fn the_query_buffer_limit_spares_commands_that_wait_for_a_slice() {
+    let mut world = World::new(1);
+    let client = heavy_client(&mut world);
+    world.with(0, |shard, _| Arc::make_mut(&mut shard.config).client_query_buffer_limit = 1000);
+    world.send(client, &"INCR counter\n".repeat(500));
+    world.settle();
+    assert_eq!(numbers(&world.replies(client)).len(), 500);
+    world.send(client, &format!("*1\n$3000\n{}", "x".repeat(2000)));
+    world.settle();
+    assert_eq!(world.replies(client), "(gone)");
 }
