@@ -54,7 +54,7 @@ enum Left {
     Nothing,
     /// More to evict here.
     More,
-    /// Others have to, or the data may not change now.
+    /// Others have to, or the data is locked or may not change now.
     Others,
 }
 
@@ -238,7 +238,8 @@ impl Shard {
         let wanted = self.data.policy.kind != PolicyKind::NoEviction && self.above_limit();
         // Others may be the ones that have what is left.
         self.data.eviction.is_wanted |= wanted;
-        self.data.eviction.is_on = self.gates.full || (wanted && (evicted > 0 || self.stands_still()));
+        self.data.eviction.is_on =
+            self.gates.full || (wanted && (evicted > 0 || self.gates.locks || self.stands_still()));
         match self.data.eviction.is_on {
             false => Left::Nothing,
             true if evicted > 0 => Left::More,

@@ -350,6 +350,15 @@ fn who_reads_does_not_wait_for_eviction_in_a_pause() {
 }
 
 #[test]
+fn eviction_outlasts_a_lock_on_all_keys() {
+    let mut world = World::new(2);
+    world.send(world.connect(0), &format!("SET {} v\nMULTI\nDBSIZE\nEXEC", key(0, "k")));
+    world.press(0, true);
+    world.run_tasks(0);
+    assert_eq!(world.with(0, |shard, _| (shard.key_count(), shard.data.eviction.is_on)), (1, true));
+}
+
+#[test]
 fn a_key_is_kept_for_nobody_who_has_gone() {
     let mut world = World::new(2);
     let (here, there) = (key(0, "k"), key(1, "k"));
