@@ -31,11 +31,17 @@ pub struct Queue {
     batches: VecDeque<Box<Batch>>,
     /// How many of them are light.
     light: usize,
+    /// A batch was split, as its replies or its writes were large.
+    has_rest: bool,
 }
 
 impl Queue {
     pub fn has_light(&self) -> bool {
         self.light > 0
+    }
+
+    pub fn waits_only_for_slices(&self) -> bool {
+        !self.has_light() && !self.has_rest
     }
 }
 
@@ -56,13 +62,12 @@ impl HeldBack {
         if is_free && !self.queues.iter().any(is_in_the_way) {
             return Some(batch);
         }
-        self.queue_for(from, &batch).push_back(batch);
+        self.queue_for(from, &batch).batches.push_back(batch);
         None
     }
 
-    /// The cores that have something here.
-    pub fn cores(&self) -> impl Iterator<Item = ExecutorId> {
-        self.queues.iter().map(|queue| queue.from)
+    pub fn queues(&self) -> impl Iterator<Item = &Queue> {
+        self.queues.iter()
     }
 
     /// What has waited longest of the next core that `may` go on; then it is the others' turn.
@@ -81,18 +86,21 @@ impl HeldBack {
 
     /// Takes in the rest of a batch that had begun to run: before whatever has come since.
     pub fn put_back(&mut self, from: ExecutorId, rest: Box<Batch>) {
-        self.queue_for(from, &rest).push_front(rest);
+        let queue = self.queue_for(from, &rest);
+        // One that the end of a slice has interrupted keeps its first responses.
+        queue.has_rest |= rest.responses.is_empty();
+        queue.batches.push_front(rest);
     }
 
     /// Counts a batch, and returns where it is to wait.
-    fn queue_for(&mut self, from: ExecutorId, batch: &Batch) -> &mut VecDeque<Box<Batch>> {
-        let found = self.cores().position(|core| core == from);
+    fn queue_for(&mut self, from: ExecutorId, batch: &Batch) -> &mut Queue {
+        let found = self.queues().position(|queue| queue.from == from);
         let at = found.unwrap_or_else(|| {
-            self.queues.push_back(Queue { from, batches: std::mem::take(&mut self.spare), light: 0 });
+            self.queues.push_back(Queue { from, batches: std::mem::take(&mut self.spare), light: 0, has_rest: false });
             self.queues.len() - 1
         });
         self.queues[at].light += usize::from(!batch.is_heavy());
-        &mut self.queues[at].batches
+        &mut self.queues[at]
     }
 }
 

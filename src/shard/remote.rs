@@ -5,7 +5,8 @@ use super::dispatch::Step;
 use super::held_back::{HeldBack, Queue, Unread};
 use super::key_changes::Author;
 use super::limits::{
-    BATCH_BYTES, BATCH_COMMANDS, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES, REPLIES_WAITING, REQUESTED_BYTES, UNTAKEN_ANSWERS,
+    BATCH_BYTES, BATCH_COMMANDS, HEAVY_BATCHES_WAITING, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES, REPLIES_WAITING,
+    REQUESTED_BYTES, UNTAKEN_ANSWERS,
 };
 use super::transactions::cross_core::Waiter;
 use super::{Message, Notice, Shard, ShardIo, lookahead};
@@ -377,13 +378,13 @@ impl Shard {
 
     /// Whether any of what was held back could go on.
     pub(super) fn may_answer_held_back(&self, io: &ShardIo) -> bool {
-        self.batches.held_back.cores().any(|from| takes_answers(io, from))
+        self.batches.held_back.queues().any(|queue| takes_answers(io, queue))
     }
 
-    /// Runs what was held back and keeps light clients or a move of slots waiting, until a batch has had its turn and is not done.
+    /// Runs what was held back and keeps light clients or a move of slots waiting, or is too much, until a batch has had its turn and is not done.
     pub(super) fn run_held_back(&mut self, io: &mut ShardIo) {
-        let is_moving = self.gates.moving;
-        while let Some((from, batch)) = self.next_held_back(io, |queue| is_moving || queue.has_light())
+        let is_all_due = self.gates.moving || self.batches.held_back.len() > HEAVY_BATCHES_WAITING;
+        while let Some((from, batch)) = self.next_held_back(io, |queue| is_all_due || queue.has_light())
             && self.run_requests(io, from, batch, u64::MAX)
         {}
     }
@@ -401,7 +402,7 @@ impl Shard {
         if !self.batches.has_held_back() || self.is_outbox_full(io) || self.gates.behind || self.is_full() {
             return None;
         }
-        self.batches.held_back.take_next(|queue| is_due(queue) && takes_answers(io, queue.from))
+        self.batches.held_back.take_next(|queue| is_due(queue) && takes_answers(io, queue))
     }
 
     /// Runs the commands of a batch that have no response yet, until `run` returns `None`. Some have their keys fetched at a time.
@@ -549,6 +550,6 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
 
 /// Whether that core has taken what it was sent, so that commands of it that were held back may go on: the answers may be large, as a batch has its
 /// turn until they are.
-fn takes_answers(io: &ShardIo, from: usize) -> bool {
-    io.untaken(from) <= UNTAKEN_ANSWERS
+fn takes_answers(io: &ShardIo, queue: &Queue) -> bool {
+    queue.waits_only_for_slices() || io.untaken(queue.from) <= UNTAKEN_ANSWERS
 }

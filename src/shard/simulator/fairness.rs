@@ -7,6 +7,7 @@ use super::shards::key;
 use super::world::{Peer, World};
 use crate::base::clock;
 use crate::runtime::Event;
+use crate::shard::limits::HEAVY_BATCHES_WAITING;
 use crate::shard::limits::SLICE_NS;
 use crate::types::dice::Dice;
 
@@ -131,4 +132,20 @@ fn the_query_buffer_limit_spares_commands_that_wait_for_a_slice() {
     world.send(client, &format!("*1\n$3000\n{}", "x".repeat(2000)));
     world.settle();
     assert_eq!(world.replies(client), "(gone)");
+}
+
+#[test]
+fn too_many_heavy_batches_do_not_wait_for_slices() {
+    let mut world = World::new(2);
+    let client = heavy_client(&mut world);
+    let mut most = 0;
+    for sent in 1..=2 * HEAVY_BATCHES_WAITING {
+        world.send(client, &format!("INCR {}", key(1, "counter")));
+        world.tick(0, || usize::MAX);
+        if sent % 200 == 0 {
+            world.tick(1, || usize::MAX);
+            most = most.max(world.with(1, |shard, _| shard.batches.held_back_len()));
+        }
+    }
+    assert!((HEAVY_BATCHES_WAITING..=HEAVY_BATCHES_WAITING + 200).contains(&most), "{most}");
 }
