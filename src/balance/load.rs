@@ -5,13 +5,15 @@ use std::fmt;
 /// The time after which samples fade out of the averages.
 const MEMORY_MS: u64 = 2_000;
 /// Ratio from which a difference between two figures is not noise.
-const DIFFERENT: f64 = 1.6;
+pub const DIFFERENT: f64 = 1.6;
 /// So many samples in a row that differ from the average are a new load. Nothing is decided on fewer.
 const STEP_SAMPLES: u32 = 3;
 /// A load has receded when its throughput is below this share of what it was.
 const RECEDED: f64 = 0.75;
 /// From this age on a load is settled.
 pub const SETTLED_MS: u64 = 1_000;
+/// The largest ratio by which a measurement is corrected for the speed of the machine.
+const SPEED_RANGE: f64 = 1.1;
 /// CPU share below which the figures are too erratic to show a new load.
 const IDLE: f64 = 0.1;
 
@@ -78,6 +80,8 @@ pub struct Load {
     pub processors: Option<f64>,
     /// How long it has lasted.
     pub age_ms: u64,
+    /// It began with a step in the load, not with a move.
+    pub follows_step: bool,
     samples: u32,
 }
 
@@ -92,9 +96,25 @@ impl Load {
             && is_near((a.executing * b.commands).sqrt(), (b.executing * a.commands).sqrt())
     }
 
+    fn is_like(&self, other: &Load) -> bool {
+        self.has_shape_of(other) && is_near(self.total.commands, other.total.commands)
+    }
+
     /// Whether this is the other load, or more of it.
     pub fn covers(&self, other: &Load) -> bool {
         self.has_shape_of(other) && self.total.commands > RECEDED * other.total.commands
+    }
+
+    /// This load, had the machine been as fast as it was for the other one. Only half of a change in the time per command is put down to the
+    /// machine, since contention between cores slows commands too.
+    pub fn at_speed_of(mut self, other: &Load) -> Load {
+        let [own, others] = [self.total, other.total].map(|total| total.executing.max(1e-9) / total.commands.max(1.0));
+        let speed = (own / others).sqrt().clamp(1.0 / SPEED_RANGE, SPEED_RANGE);
+        let CoreLoad { commands, coordinated, reads, hops, batches, parks, .. } = &mut self.total;
+        for count in [commands, coordinated, reads, hops, batches, parks] {
+            *count *= speed;
+        }
+        self
     }
 
     pub fn is_settled(&self) -> bool {
@@ -128,14 +148,16 @@ impl fmt::Display for Load {
 #[derive(Default)]
 pub struct Window {
     steady: Load,
-    /// The latest samples while they differ from `reference`, which is `steady` without them.
-    outliers: Load,
+    /// How many of the latest samples differ from `reference`, which is `steady` without them.
+    outliers: u32,
+    /// The last of those that agree with each other. The ones before them were a transition.
+    candidate: Load,
     reference: Load,
 }
 
 impl Window {
     pub fn is_settled(&self) -> bool {
-        self.steady.is_settled() && self.outliers.samples == 0
+        self.steady.is_settled() && self.outliers == 0
     }
 
     /// Returns the load, unless it is too young or may just be changing.
@@ -143,16 +165,19 @@ impl Window {
         let mut new = Load::default();
         new.add(sample);
         let old = &self.reference;
-        let is_alike = new.has_shape_of(old) && is_near(new.total.commands, old.total.commands);
         self.steady.add(sample);
-        if !is_alike && old.samples > 0 && new.total.busy.max(old.total.busy) > IDLE {
-            self.outliers.add(sample);
-            if self.outliers.samples < STEP_SAMPLES {
+        if !new.is_like(old) && old.samples > 0 && new.total.busy.max(old.total.busy) > IDLE {
+            if self.outliers == 0 || !new.is_like(&self.candidate) {
+                self.candidate = Load::default();
+            }
+            self.candidate.add(sample);
+            self.outliers += 1;
+            if self.outliers < STEP_SAMPLES {
                 return None;
             }
-            self.steady = self.outliers;
+            self.steady = Load { follows_step: old.follows_step || old.samples >= STEP_SAMPLES, ..self.candidate };
         }
-        (self.reference, self.outliers) = (self.steady, Load::default());
+        (self.reference, self.outliers) = (self.steady, 0);
         (self.steady.samples >= STEP_SAMPLES).then_some(self.steady)
     }
 }

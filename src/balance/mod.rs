@@ -1,6 +1,6 @@
 //! Decides how many cores serve and where the borders between their slots lie. `README.md` has the reasons and the measurements.
 //!
-//! A model of the measured load names the number of cores. Nothing is tried out, so a load that stays the same causes no change.
+//! A model of the measured load names the number of cores. Measurements correct it while the load is new; after that only a large predicted gain causes a change.
 //!
 //! Invariants
 //! - a decision gives slots to exactly the first `active` cores, and `active` is in the allowed range
@@ -9,6 +9,7 @@
 //! Knows nothing of threads, connections or the clock: time and measurements are inputs.
 
 mod count;
+mod curve;
 mod heat;
 mod load;
 #[cfg(test)]
@@ -61,8 +62,10 @@ pub struct Balancer {
     needed_ms: u64,
     released_ms: Option<u64>,
     hold_ms: u64,
-    /// The number of cores to end up with if the last move fails or has failed.
-    fallback: Option<usize>,
+    /// The number of cores and the map before a move that is under way or has failed.
+    fallback: Option<(usize, SlotMap)>,
+    /// The last decision only repairs a failed move, so its success does not end the back-off.
+    is_repairing: bool,
     retry_ms: u64,
     paused_until_ms: u64,
 }
@@ -78,8 +81,10 @@ impl Balancer {
         let load = self.window.add(sample);
         let most = (*allowed.end()).clamp(1, current.cores());
         let least = (*allowed.start()).clamp(1, most);
+        self.fallback.take_if(|(cores, map)| *cores == active && map == current);
+        self.is_repairing = self.fallback.is_some();
         let change = match self.fallback {
-            Some(cores) => Some((cores.clamp(least, most), Reason::Repair)),
+            Some((cores, _)) => Some((cores.clamp(least, most), Reason::Repair)),
             None if !(least..=most).contains(&active) => Some((active.clamp(least, most), Reason::Configuration)),
             None if least == most => None,
             None => load.and_then(|load| self.follow(&load, sample, least, most)),
@@ -94,7 +99,7 @@ impl Balancer {
             None if load.is_some_and(|load| load.total.busy >= WARM) => self.heat.rebalance(sample, current)?,
             None => return None,
         };
-        self.fallback.get_or_insert(active);
+        self.fallback.get_or_insert_with(|| (active, current.clone()));
         Some(decision)
     }
 
@@ -107,7 +112,10 @@ impl Balancer {
     pub fn moved(&mut self, now_ms: u64, succeeded: bool) {
         self.window = Window::default();
         if succeeded {
-            (self.fallback, self.retry_ms) = (None, 0);
+            self.fallback = None;
+            if !self.is_repairing {
+                self.retry_ms = 0;
+            }
         } else {
             self.retry_ms = (self.retry_ms * 2).clamp(*RETRY_MS.start(), *RETRY_MS.end());
             self.paused_until_ms = now_ms + self.retry_ms;
@@ -150,7 +158,7 @@ impl Balancer {
             let lull_ms = now_ms - released_ms;
             self.hold_ms = if lull_ms < REGRET_MS { (2 * (self.hold_ms + lull_ms)).min(LONGEST_HOLD_MS) } else { 0 };
         }
-        self.count.leave(load, reason);
+        self.count.leave(load, reason, now_ms);
         Some((cores, reason))
     }
 }
@@ -158,6 +166,7 @@ impl Balancer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reason {
     Queueing,
+    Probe,
     Overshoot,
     Spare,
     Contention,
@@ -171,10 +180,11 @@ impl Reason {
     fn text(self) -> &'static str {
         match self {
             Reason::Queueing => "more cores can serve more",
+            Reason::Probe => "more cores may serve more",
             Reason::Overshoot => "the last step was too large",
             Reason::Spare => "fewer cores are enough",
             Reason::Contention => "other threads need the processors",
-            Reason::Loss => "more cores have served less",
+            Reason::Loss => "more cores have not served more",
             Reason::HotSlot => "a hot slot delays the others",
             Reason::Repair => "the last move did not finish",
             Reason::Configuration => "the configuration demands it",

@@ -3,39 +3,45 @@
 //! Each client sends a pipeline (a *round*), waits for the replies, and is *away* for a while. By Little's law, clients = rounds per second × (time at
 //! the node + time away). More cores shorten only the time at the node. A load that does not wait for the node shows as a long time away.
 //!
-//! Only ratios of predictions are used, so the speed of the machine cancels out. `README.md` says where the coefficients come from.
+//! Predictions are scaled to agree with the measurement. `README.md` says where the coefficients come from.
 
 use super::load::{CoreLoad, Load};
 
-/// Processor seconds for a read with its write, a wake-up, a batch to another core and back, and a command in it: where the fit starts.
-const COSTS: [f64; 4] = [8e-6, 7e-6, 1e-6, 0.1e-6];
+/// Processor seconds for a read with its write, a wake-up, a batch to another core and back, a command in it, and coordinating a command between cores:
+/// where the fit starts.
+const COSTS: [f64; 5] = [8e-6, 7e-6, 1e-6, 0.1e-6, 20e-6];
 /// A stream that is not read from clients counts as pipelines of this depth.
 const DEEPEST_PIPELINE: f64 = 1000.0;
-/// The best number is the smallest that serves this share of the highest throughput, and then as many more as each add so much throughput and together
-/// leave the processor time per request within this ratio.
-const ENOUGH: f64 = 0.9;
-const ADDS: f64 = 1.004;
-const CHEAP: f64 = 1.035;
 /// Seconds that a client is away at least.
 const LEAST_AWAY: f64 = 15e-6;
 /// Ticks that a round spends at the node: unread, on its client's core, on the others, and back.
 const TICKS_A_ROUND: f64 = 4.0;
 /// The exponent that blends the time of a lone round with that of a long queue.
 const KNEE: f64 = 2.3;
-/// The exponent with which a time at the node above the predicted one is carried over to other numbers of cores.
-const TRUST: f64 = 0.6;
+
+/// Commands per second, and the processor seconds of each.
+#[derive(Clone, Copy)]
+pub struct Performance {
+    pub rate: f64,
+    pub cost: f64,
+}
 
 /// Times are seconds per round.
 pub struct Model {
+    /// The number of cores that was measured, and the factors that turn the solution for it into the measurement.
+    pub active: usize,
+    scale: Performance,
     clients: f64,
     pipeline: f64,
+    /// Commands of a round that need coordination if their keys are on other cores.
+    coordinated: f64,
     executing: f64,
     /// The hottest slot's share of `executing`.
     hot: f64,
-    costs: [f64; 4],
+    costs: [f64; 5],
     away: f64,
-    /// The factor by which rounds on several cores are slower than processor time explains.
-    stall: f64,
+    /// The clients that were at the node.
+    pub present: f64,
 }
 
 impl Model {
@@ -43,36 +49,26 @@ impl Model {
     pub fn fit(load: &Load, earlier: &[Load], hot: f64) -> Model {
         let (total, rate) = (&load.total, rounds(&load.total));
         let mut model = Model {
+            active: load.active,
+            scale: Performance { rate: 1.0, cost: 1.0 },
             clients: total.clients.max(1.0),
             pipeline: (total.commands / rate).max(1.0),
             executing: executing(total) / rate,
+            coordinated: total.coordinated / rate,
             hot,
-            costs: earlier.iter().chain([load]).fold(COSTS, |costs, load| fit_costs(costs, &load.total)),
+            costs: earlier.iter().chain([load]).fold(COSTS, fit_costs),
             away: 0.0,
-            stall: 1.0,
+            present: 0.0,
         };
-        let present = model.clients_at_node(load);
-        model.away = (model.clients - present) / rate;
-        if load.active > 1 {
-            model.stall = (present / rate / model.time_at_node(load.active as f64, present)).max(1.0).powf(TRUST);
-        }
+        model.present = model.clients_at_node(load);
+        model.away = (model.clients - model.present) / rate;
+        let (unscaled, commands) = (model.predict(load.active, 1.0), total.commands.max(1.0));
+        model.scale = Performance { rate: commands / unscaled.rate, cost: total.busy / commands / unscaled.cost };
         model
     }
 
-    /// The best number of cores up to `most` if clients came back `surge` times as soon, and the share by which `active` cores fall short of it in
-    /// throughput or in processor time per request.
-    pub fn best(&self, active: usize, most: usize, surge: f64) -> (usize, f64) {
-        let all: Vec<_> = (1..=most).map(|cores| self.predict(cores, surge)).collect();
-        let enough = ENOUGH * all.iter().map(|(rate, _)| *rate).fold(0.0, f64::max);
-        let fewest = all.iter().position(|(rate, _)| *rate >= enough).unwrap_or(0);
-        let is_cheap = |at: &usize| all[*at].1 <= CHEAP * all[fewest].1 && all[*at].0 > ADDS * all[at - 1].0;
-        let best = 1 + (fewest + 1..most).take_while(is_cheap).last().unwrap_or(fewest);
-        let [(rate, cost), (best_rate, best_cost)] = [active, best].map(|cores| self.predict(cores, surge));
-        (best, (1.0 - rate / best_rate).max(cost / best_cost - 1.0))
-    }
-
-    /// Rounds per second, and the processor time of each.
-    fn predict(&self, cores: usize, surge: f64) -> (f64, f64) {
+    /// What so many cores would do if clients came back `surge` times as soon.
+    pub fn predict(&self, cores: usize, surge: f64) -> Performance {
         let (cores, away) = (cores as f64, self.away / surge);
         let present = bisect(self.clients, |present| {
             present * away < (self.clients - present) * self.time_at_node(cores, present)
@@ -82,7 +78,7 @@ impl Model {
         let batches = self.batches(cores, present);
         let waking = (1.0 + batches + batches.min(1.0)) * self.costs[1];
         let cost = (self.work(cores, present) + waking) / (1.0 + rate * waking / cores);
-        (rate, cost)
+        Performance { rate: rate * self.scale.rate, cost: cost * self.scale.cost }
     }
 
     /// Those that were seen waiting, those being served, and those whose requests wait in the kernel. The weights are fitted.
@@ -98,7 +94,7 @@ impl Model {
 
     /// How long a round takes while so many clients are at the node.
     fn time_at_node(&self, cores: f64, present: f64) -> f64 {
-        let Model { pipeline, executing, hot, costs: [read_write, wake_up, _, hop], .. } = *self;
+        let Model { pipeline, executing, hot, costs: [read_write, wake_up, _, hop, _], .. } = *self;
         if cores == 1.0 {
             return (read_write + executing + wake_up).max((read_write + executing) * present);
         }
@@ -109,13 +105,14 @@ impl Model {
         let alone =
             read_write + wake_ups * wake_up + executing * (1.0 / cores + longest).min(1.0) + crossing * 2.0 / 3.0;
         let queueing = present * (self.work(cores, present) / cores).max(hot * (executing + pipeline * hop / 3.0));
-        self.stall * (alone.powf(KNEE) + queueing.powf(KNEE)).powf(1.0 / KNEE)
+        (alone.powf(KNEE) + queueing.powf(KNEE)).powf(1.0 / KNEE)
     }
 
     /// Processor time without wake-ups.
     fn work(&self, cores: f64, present: f64) -> f64 {
-        let [read_write, _, batch, hop] = self.costs;
-        read_write + self.executing + self.pipeline * (1.0 - 1.0 / cores) * hop + self.batches(cores, present) * batch
+        let [read_write, _, batch, hop, coordination] = self.costs;
+        let remote = (1.0 - 1.0 / cores) * (self.pipeline * hop + self.coordinated * coordination);
+        read_write + self.executing + remote + self.batches(cores, present) * batch
     }
 
     /// One for each other core that has a key of the round. Rounds that are read in the same tick share them.
@@ -136,12 +133,14 @@ fn executing(total: &CoreLoad) -> f64 {
 }
 
 /// Adjusts the costs until they explain the time outside commands. The more of that time a cost stands for, the more it changes.
-fn fit_costs(mut costs: [f64; 4], total: &CoreLoad) -> [f64; 4] {
-    let counts = [rounds(total), total.parks, total.batches, total.hops];
+fn fit_costs(mut costs: [f64; 5], load: &Load) -> [f64; 5] {
+    let total = &load.total;
+    let coordinated = total.coordinated * (1.0 - 1.0 / load.active as f64);
+    let counts = [rounds(total), total.parks, total.batches, total.hops, coordinated];
     // Beside slow commands the rest is lost in the error of their time.
     let error = 0.05 * executing(total) + 1e-6;
     for _ in 0..3 {
-        let times: [f64; 4] = std::array::from_fn(|at| costs[at] * counts[at]);
+        let times: [f64; 5] = std::array::from_fn(|at| costs[at] * counts[at]);
         let ratio = (total.busy - executing(total) + error) / (times.iter().sum::<f64>() + error);
         let largest = times.into_iter().fold(error, f64::max);
         costs = std::array::from_fn(|at| costs[at] * ratio.powf(times[at] / largest));

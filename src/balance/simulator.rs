@@ -153,25 +153,25 @@ fn cost(total: &CoreLoad) -> f64 {
     total.busy / total.commands
 }
 
-/// Fixed numbers of cores, at most an eighth apart, with the most even shares there could be if ranges did not have to be contiguous.
-fn fixed_numbers(machine: Machine, load: Workload) -> Vec<(usize, CoreLoad)> {
-    let serve = |active: usize| {
-        let hottest = load.hot.max(1.0 / active as f64);
-        let share = |core| if core == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };
-        (active, machine.serve(load, &(0..active).map(share).collect::<Vec<_>>()).total)
-    };
-    (1..=machine.processors)
-        .filter(|active| active % (active.next_power_of_two() / 16).max(1) == 0)
-        .map(serve)
-        .collect()
+/// The load on a fixed number of cores with the best borders.
+fn on_fixed(machine: Machine, load: Workload, active: usize) -> CoreLoad {
+    // Ranges are contiguous, so two cores cannot isolate the hot slot.
+    let beside = if active == 2 { f64::from(HOT_SLOT) / f64::from(SLOTS) } else { 0.0 };
+    let hottest = (load.hot + (1.0 - load.hot) * beside).max(1.0 / active as f64);
+    let share = |core| if core == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };
+    machine.serve(load, &(0..active).map(share).collect::<Vec<_>>()).total
 }
 
-/// The least processor time per request among the numbers within 5% of the highest throughput.
+/// The least processor time per request among the numbers, at most an eighth apart, that are within 5% of the highest throughput.
+/// An open load is raised by as much for the choice, so that the best number drops none of it.
 fn best(machine: Machine, load: Workload) -> (usize, CoreLoad) {
-    let all = fixed_numbers(machine, load);
+    let raised = Workload { offered: load.offered / 0.95, ..load };
+    let numbers = (1..=machine.processors).filter(|active| active % (active.next_power_of_two() / 16).max(1) == 0);
+    let all: Vec<_> = numbers.map(|active| (active, on_fixed(machine, raised, active))).collect();
     let most = all.iter().map(|(_, total)| total.commands).fold(0.0, f64::max);
     let quick = all.into_iter().filter(|(_, total)| total.commands >= 0.95 * most);
-    quick.min_by(|a, b| cost(&a.1).total_cmp(&cost(&b.1))).unwrap()
+    let (active, _) = quick.min_by(|a, b| cost(&a.1).total_cmp(&cost(&b.1))).unwrap();
+    (active, on_fixed(machine, load, active))
 }
 
 fn random_case(cores: usize, seed: u64) -> (Node, Workload) {
@@ -200,13 +200,13 @@ fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("BALANCE_SEEDS").map_or(1, |count| count.parse().unwrap())
 }
 
-/// The policy was tuned on the cases below 200. The goal is that all hit and none changes; the limits are what it reaches.
+/// The policy was tuned on cases below 3000. The goal is that all hit and none changes; the limits are what it reaches.
 #[test]
 fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
     for (cores, cases) in [(2, 10), (4, 10), (16, 10), (64, 2)] {
         let cases = std::env::var("BALANCE_CASES").map_or(cases, |count| count.parse().unwrap());
         let (mut hits, mut near, mut unchanged, mut most_changes) = ([0, 0], 0, 0, 0);
-        for seed in 1000..1000 + cases {
+        for seed in 5000..5000 + cases {
             let (mut node, load) = random_case(cores, seed);
             let (number, best) = best(node.machine, load);
             for (hits, until_ms) in hits.iter_mut().zip([2_000, 30_000]) {
@@ -378,4 +378,87 @@ fn growth_that_serves_less_is_taken_back_and_seldom_repeated() {
     });
     assert_eq!(map, SlotMap::even_over(1, 3));
     assert!((2..=8).contains(&decisions.len()));
+}
+
+/// Fifty clients that keep the cores busy with so many commands of this duration a second.
+fn saturated(commands: f64, seconds: f64, active: usize) -> Sample {
+    let work = CoreLoad { commands, reads: commands / 16.0, executing: commands * seconds, ..CoreLoad::default() };
+    Sample { total: CoreLoad { busy: active as f64, queued: 45.0, clients: 50.0, ..work }, ..Sample::default() }
+}
+
+/// As with scripts that use undeclared keys. Commands take so much longer that it looks like another load.
+#[test]
+fn a_collapse_after_growth_bars_it() {
+    for busy in [0.4, 1.03, 2.0] {
+        let (map, decisions) = script(600, |_, active| {
+            let mut collapsed = saturated(17e3, 20e-6, active);
+            collapsed.total.busy = busy;
+            if active == 1 { saturated(417e3, 2e-6, 1) } else { collapsed }
+        });
+        assert_eq!(map, SlotMap::even_over(1, 3));
+        assert_eq!(decisions.iter().filter(|decision| decision.active == 1).count(), 3);
+    }
+}
+
+/// MGET of eight keys, beside a command on one key that takes as long.
+#[test]
+fn quick_commands_that_need_coordination_stay_on_one_core() {
+    for (coordinated, stays) in [(290e3, true), (0.0, false)] {
+        let (_, decisions) = script(10, |_, active| {
+            let mut sample = saturated(290e3, 2.8e-6, active);
+            sample.total.coordinated = coordinated;
+            sample
+        });
+        assert_eq!(decisions.is_empty(), stays);
+    }
+}
+
+#[test]
+fn growth_that_brings_nothing_is_measured_twice_and_no_more() {
+    let (map, decisions) = script(600, |_, active| saturated(29e3, 33e-6, active));
+    assert_eq!(map, SlotMap::even_over(1, 3));
+    assert_eq!(decisions.iter().filter(|decision| decision.active == 1).count(), 2);
+}
+
+#[test]
+fn a_load_that_dips_during_the_search_still_gets_its_cores() {
+    let (map, decisions) =
+        script(20, |second, active| saturated(29e3 * if second == 0 { 1.0 } else { active as f64 }, 33e-6, active));
+    assert_eq!((decisions[1].active, map.core_of(SLOTS - 1)), (1, 2));
+}
+
+#[test]
+fn the_start_of_a_load_is_left_out_of_its_average() {
+    let mut window = Window::default();
+    let loads = [0.0, 1e3, 8e3, 29e3, 29e3, 29e3]
+        .map(|commands| window.add(&Sample { elapsed_ms: ROUND_MS, ..saturated(commands, 33e-6, 1) }));
+    assert_eq!(loads.iter().flatten().map(|load| load.total.commands.round()).collect::<Vec<_>>(), [29e3]);
+}
+
+#[test]
+fn moves_that_are_put_off_need_no_repair_and_become_rare() {
+    let (mut node, mut tries) = (Node::new(4, 0), 0);
+    while node.now_ms < 120_000 {
+        node.now_ms += ROUND_MS;
+        let sample = node.sample(Workload::closed(200, 1));
+        if let Some(decision) = node.balancer.decide(&sample, &node.map, 1..=4) {
+            assert!(decision.active > 1, "{}", decision.reason);
+            node.balancer.moved(node.now_ms, false);
+            tries += 1;
+        }
+    }
+    assert_eq!(tries, 7);
+}
+
+#[test]
+fn the_processor_of_a_local_client_is_taken_only_for_slow_commands() {
+    for (seed, (connections, pipeline)) in
+        seeds().flat_map(|seed| [(4, 1), (50, 1), (50, 16), (50, 100)].map(|shape| (seed, shape)))
+    {
+        let mut node = Node::new(2, seed);
+        node.run(Workload { local_client: true, ..Workload::closed(connections, pipeline) }, 60_000);
+        assert_eq!(node.changes, 0);
+        node.run(Workload { local_client: true, command: 20.0, ..Workload::closed(50, 16) }, 500);
+        assert_eq!(node.active, 2);
+    }
 }
