@@ -18,7 +18,7 @@ pub const LONG_SLICE_NS: u64 = 500_000;
 pub const LIGHT_CLIENTS_SEEN_MS: u64 = 100;
 /// Slices that one heavy client has in a row, before it goes to the end of the run queue.
 pub const HEAVY_TURN_NS: u64 = 1_000_000;
-/// Batches from other cores that wait for a slice; those of clients that are gone have no other bound. Beyond, they run at once.
+/// Batches from other cores that wait for a slice; those of clients that are gone have no other bound. Beyond, one runs for each that comes.
 pub const HEAVY_BATCHES_WAITING: usize = 1024;
 
 /// Commands in one batch to another core; a fuller one leaves before the end of the tick.

@@ -206,12 +206,17 @@ impl Shard {
         // Data commands stop by themselves when they have filled the memory.
         let may_wait = self.batches.has_held_back() || self.is_script(&batch);
         let is_free = self.may_run_others(io) && !(may_wait && self.is_full());
-        let is_free = is_free && (!batch.is_heavy() || self.may_run_heavy());
-        match self.batches.held_back.arrive(from, batch, is_free) {
+        let may_run = is_free && (!batch.is_heavy() || self.may_run_heavy());
+        match self.batches.held_back.arrive(from, batch, may_run) {
             Some(batch) if batch.is_heavy() => drop(self.run_in_slice(io, from, batch)),
             Some(batch) => {
                 self.fairness.note_light_client();
                 self.run_requests(io, from, batch, u64::MAX);
+            }
+            None if is_free && self.batches.held_back.len() > HEAVY_BATCHES_WAITING => {
+                if let Some((from, oldest)) = self.batches.held_back.take_next(Queue::waits_only_for_slices) {
+                    self.run_requests(io, from, oldest, u64::MAX);
+                }
             }
             None => {}
         }
@@ -381,10 +386,10 @@ impl Shard {
         self.batches.held_back.queues().any(|queue| takes_answers(io, queue))
     }
 
-    /// Runs what was held back and keeps light clients or a move of slots waiting, or is too much, until a batch has had its turn and is not done.
+    /// Runs what was held back and keeps light clients or a move of slots waiting, until a batch has had its turn and is not done.
     pub(super) fn run_held_back(&mut self, io: &mut ShardIo) {
-        let is_all_due = self.gates.moving || self.batches.held_back.len() > HEAVY_BATCHES_WAITING;
-        while let Some((from, batch)) = self.next_held_back(io, |queue| is_all_due || queue.has_light())
+        let is_moving = self.gates.moving;
+        while let Some((from, batch)) = self.next_held_back(io, |queue| is_moving || queue.has_light())
             && self.run_requests(io, from, batch, u64::MAX)
         {}
     }

@@ -147,5 +147,5 @@ fn too_many_heavy_batches_do_not_wait_for_slices() {
             most = most.max(world.with(1, |shard, _| shard.batches.held_back_len()));
         }
     }
-    assert!((HEAVY_BATCHES_WAITING..=HEAVY_BATCHES_WAITING + 200).contains(&most), "{most}");
+    assert!((HEAVY_BATCHES_WAITING / 2..=HEAVY_BATCHES_WAITING).contains(&most), "{most}");
 }
