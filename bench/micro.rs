@@ -46,7 +46,7 @@ fn shuffled_keys() -> Vec<Key> {
 }
 
 fn empty_keyspace() -> Keyspace {
-    Keyspace::new(SlotMap::even(1).slots_of(0), 1, SEED)
+    Keyspace::new(SlotMap::even(1).range_of(0), 1, SEED)
 }
 
 fn set(keyspace: &mut Keyspace, policy: &Policy, key: &[u8]) {

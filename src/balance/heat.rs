@@ -1,4 +1,4 @@
-//! Places the borders between cores by where command time is spent.
+//! Places the borders between cores by where command time is spent, and pins the slots that are hot or large.
 //!
 //! A map is planned on one batch of sampled commands and must prove better on the next, so neither noise nor one slow command moves a border.
 
@@ -19,8 +19,8 @@ const BATCH_LIMIT: usize = 16 * 1024;
 const EVEN_SHARE: f64 = 0.05;
 /// Ratio by which a new map must relieve the hottest core.
 const RELIEF: f64 = 1.3;
-/// A core for a hot slot, and one for the range on either side.
-pub const ISOLATING_CORES: usize = 3;
+/// A core for a hot slot, and one for all others.
+pub const ISOLATING_CORES: usize = 2;
 /// The share of a core's time from which one slot's commands delay those of the others, and for how long after that it counts as doing so.
 const DISTURBING: f64 = 0.5;
 const DISTURBING_MS: u64 = 10_000;
@@ -37,9 +37,12 @@ pub struct Heat {
     /// When borders last moved, and how long they rest. The rest doubles while the heat keeps wandering.
     moved_ms: u64,
     rest_ms: u64,
-    /// The slot that leads in both batches, and until when it counts as disturbing.
+    /// The slot that leads in both batches.
     hottest: Option<u16>,
-    disturbs_until_ms: u64,
+    /// The last one that was disturbing, and until when it counts as that.
+    disturbing: Option<(u16, u64)>,
+    /// Slots that are too large to move, with their cores, as of the last move.
+    pub large: Vec<(u16, usize)>,
 }
 
 impl Heat {
@@ -69,13 +72,13 @@ impl Heat {
         let is_hot = |(slot, _): &&(u16, u32)| Some(*slot) == self.hottest;
         let hot_ms = sample.heat.iter().filter(is_hot).map(|(_, micros)| f64::from(*micros)).sum::<f64>() / 1000.0;
         if hot_ms >= DISTURBING * sample.elapsed_ms as f64 && !sample.heat.iter().all(|heat| is_hot(&heat)) {
-            self.disturbs_until_ms = sample.now_ms + DISTURBING_MS;
+            self.disturbing = self.hottest.map(|slot| (slot, sample.now_ms + DISTURBING_MS));
         }
     }
 
-    /// Whether commands on other slots wait behind one hot slot. More cores would not raise the throughput then, so the model does not ask for them.
-    pub fn has_disturbing_slot(&self, now_ms: u64) -> bool {
-        now_ms < self.disturbs_until_ms
+    /// The hot slot behind which commands on other slots wait. More cores would not raise the throughput then, so the model does not ask for them.
+    pub fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
+        self.disturbing.filter(|(_, until_ms)| now_ms < *until_ms).map(|(slot, _)| slot)
     }
 
     /// The hottest slot's share of the command time, if it stands out from the noise and is still in use.
@@ -87,7 +90,7 @@ impl Heat {
 
     /// The map for a new number of active cores: even, unless the heat calls for another.
     pub fn map(&self, active: usize, cores: usize) -> SlotMap {
-        let even = Profile::default().plan(active, cores);
+        let even = Profile::default().plan(active, cores, &self.large);
         self.improve(&even, active).unwrap_or(even)
     }
 
@@ -105,7 +108,6 @@ impl Heat {
         Some(Decision {
             active,
             slots,
-            is_urgent: false,
             reason: format!("hot slots put {old:.0}% of the command time on one core and new borders {new:.0}%"),
         })
     }
@@ -114,11 +116,10 @@ impl Heat {
         if active == 1 || self.older.0.is_empty() {
             return None;
         }
-        let plan = self.older.plan(active, map.cores());
-        let is_alone = |map: &SlotMap, slot: u16| map.slots_of(map.core_of(slot)).len() == 1;
+        let plan = self.older.plan(active, map.cores(), &self.large);
         let is_better = |profile: &Profile| {
             let (old, new) = (profile.peak(map), profile.peak(&plan));
-            let isolates = |slot: &u16| is_alone(&plan, *slot) && !is_alone(map, *slot);
+            let isolates = |slot: &u16| plan.isolates(*slot) && !map.isolates(*slot);
             old > RELIEF * new || (old > new && profile.hot_slots(active).first().is_some_and(isolates))
         };
         (is_better(&self.newer) && is_better(&self.older)).then_some(plan)
@@ -158,53 +159,58 @@ impl Profile {
 
     /// The share of the hottest core.
     fn peak(&self, map: &SlotMap) -> f64 {
-        (0..map.cores()).map(|core| self.share(&map.slots_of(core))).fold(0.0, f64::max)
+        let mut shares = vec![0.0; map.cores()];
+        map.runs().for_each(|(slots, core)| shares[core] += self.share(&slots));
+        shares.into_iter().fold(0.0, f64::max)
     }
 
-    /// Slots with more than one core's fair share, hottest first. Only so many that a core is left for each range around them.
+    /// Slots with more than one core's fair share, hottest first. They are fewer than the cores.
     fn hot_slots(&self, active: usize) -> Vec<u16> {
         let fair = self.0.last().map_or(0.0, |(_, total)| total / active as f64);
         let mut before = 0.0;
         let each = self.0.iter().map(|&(slot, sum)| (slot, sum - std::mem::replace(&mut before, sum)));
         let mut hot: Vec<_> = each.filter(|(_, micros)| *micros > fair).collect();
         hot.sort_by(|a, b| b.1.total_cmp(&a.1));
-        hot.into_iter().take((active - 1) / 2).map(|(slot, _)| slot).collect()
+        hot.into_iter().take(active - 1).map(|(slot, _)| slot).collect()
     }
 
-    /// Gives each hot slot a core, and divides the other cores among the ranges in between by their heat.
-    fn plan(&self, active: usize, cores: usize) -> SlotMap {
-        let mut cuts: Vec<u16> =
-            self.hot_slots(active).into_iter().flat_map(|slot| [slot, slot + 1]).chain([0, SLOTS]).collect();
-        cuts.sort_unstable();
-        cuts.dedup();
-        let mut parts: Vec<(Range<u16>, u16)> = cuts.windows(2).map(|pair| (pair[0]..pair[1], 1)).collect();
-        for _ in parts.len()..active {
-            let per_core = |(slots, owners): &(Range<u16>, u16)| self.share(slots) / f64::from(*owners);
-            let divisible = parts.iter_mut().filter(|(slots, owners)| slots.len() > usize::from(*owners));
-            if let Some((_, owners)) = divisible.max_by(|a, b| per_core(a).total_cmp(&per_core(b))) {
-                *owners += 1;
+    /// Pins each large slot to its core, unless that is not active, and gives each hot slot a core. The other cores get equal heat.
+    fn plan(&self, active: usize, cores: usize, large: &[(u16, usize)]) -> SlotMap {
+        let hot = self.hot_slots(active);
+        let mut pins: Vec<_> = large.iter().copied().filter(|(_, core)| *core < active).collect();
+        let mut sharing: Vec<usize> = (0..active).collect();
+        sharing.retain(|core| !pins.iter().any(|(slot, owner)| owner == core && hot.contains(slot)));
+        for slot in hot {
+            if pins.iter().all(|(pinned, _)| *pinned != slot) {
+                pins.extend(sharing.pop().map(|core| (slot, core)));
             }
         }
-        let mut counts = Vec::with_capacity(cores);
-        for (mut slots, owners) in parts {
-            for left in (1..=owners).rev() {
-                let end = self.first_border(&slots, left);
-                counts.push(end - slots.start);
-                slots.start = end;
-            }
+        let pinned_heat = |counts: &dyn Fn(u16, usize) -> bool| -> f64 {
+            pins.iter()
+                .filter(|(slot, core)| counts(*slot, *core))
+                .map(|&(slot, _)| self.share(&(slot..slot + 1)))
+                .sum()
+        };
+        let below = |end: u16| self.below(end) - pinned_heat(&|slot, _| slot < end);
+        let (mut counts, mut start) = (vec![0; cores], 0);
+        for (at, &core) in sharing.iter().enumerate() {
+            let rest = &sharing[at..];
+            let fair =
+                (below(SLOTS) - below(start) + pinned_heat(&|_, owner| rest.contains(&owner))) / rest.len() as f64;
+            let wanted = below(start) + fair - pinned_heat(&|_, owner| owner == core);
+            let end =
+                if rest.len() == 1 { SLOTS } else { nearest(start + 1, SLOTS + 1 - rest.len() as u16, wanted, below) };
+            counts[core] = end - std::mem::replace(&mut start, end);
         }
-        counts.resize(cores, 0);
-        SlotMap::with_counts(&counts).expect("the parts cover all slots")
+        SlotMap::with_counts(&counts).expect("the last range ends with the last slot").pinning(pins)
     }
+}
 
-    /// Where the first of so many equally hot, non-empty parts of `slots` ends.
-    fn first_border(&self, slots: &Range<u16>, parts: u16) -> u16 {
-        let wanted = self.below(slots.start) + self.share(slots) / f64::from(parts);
-        let (mut low, mut high) = (slots.start + 1, slots.end + 1 - parts);
-        while high - low > 1 {
-            let middle = low.midpoint(high);
-            if self.below(middle) < wanted { low = middle } else { high = middle }
-        }
-        if wanted - self.below(low) < self.below(high) - wanted { low } else { high }
+/// The number from `low` to `high` at which a rising function is nearest to `wanted`.
+fn nearest(mut low: u16, mut high: u16, wanted: f64, function: impl Fn(u16) -> f64) -> u16 {
+    while high - low > 1 {
+        let middle = low.midpoint(high);
+        if function(middle) < wanted { low = middle } else { high = middle }
     }
+    if wanted - function(low) < function(high) - wanted { low } else { high }
 }

@@ -45,8 +45,6 @@ const RETRY_MS: RangeInclusive<u64> = 1_000..=60_000;
 pub struct Decision {
     pub active: usize,
     pub slots: SlotMap,
-    /// The node cannot serve its load without it.
-    pub is_urgent: bool,
     /// One clause for the log and INFO.
     pub reason: String,
 }
@@ -93,7 +91,6 @@ impl Balancer {
             Some((cores, reason)) => Decision {
                 active: cores,
                 slots: self.heat.map(cores, current.cores()),
-                is_urgent: reason == Reason::Queueing,
                 reason: load.map_or_else(|| reason.text().to_owned(), |load| format!("{} ({load})", reason.text())),
             },
             None if load.is_some_and(|load| load.total.busy >= WARM) => self.heat.rebalance(sample, current)?,
@@ -101,6 +98,19 @@ impl Balancer {
         };
         self.fallback.get_or_insert_with(|| (active, current.clone()));
         Some(decision)
+    }
+
+    /// Plans a decision anew around slots that are too large to move, given with their cores. Later decisions take them into account, too.
+    pub fn keep_large_slots(&mut self, decision: &mut Decision, large: Vec<(u16, usize)>) {
+        let has_changed = std::mem::replace(&mut self.heat.large, large) != self.heat.large;
+        if has_changed || !self.heat.large.is_empty() {
+            decision.slots = self.heat.map(decision.active, decision.slots.cores());
+        }
+    }
+
+    /// The hot slot whose commands would delay any other client of its core.
+    pub fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
+        self.heat.disturbing_slot(now_ms)
     }
 
     /// Whether the load has been the same for a while.
@@ -135,7 +145,7 @@ impl Balancer {
         }
         self.look_ms = now_ms + SETTLED_MS;
         let (mut cores, mut reason) = self.count.choose(load, self.heat.hottest_share(sample), now_ms, most);
-        if cores < ISOLATING_CORES && most >= ISOLATING_CORES && self.heat.has_disturbing_slot(now_ms) {
+        if cores < ISOLATING_CORES && most >= ISOLATING_CORES && self.heat.disturbing_slot(now_ms).is_some() {
             (cores, reason) = (ISOLATING_CORES, Reason::HotSlot);
         }
         cores = cores.clamp(least, most);

@@ -31,6 +31,7 @@ struct Node {
     active: usize,
     map: SlotMap,
     keys: usize,
+    large: Vec<(u16, usize)>,
     /// Sampled commands per round and core.
     heat_samples: usize,
     moves_fail: bool,
@@ -50,6 +51,7 @@ impl Node {
             active: 1,
             map: SlotMap::even_over(1, cores),
             keys: 1_000_000,
+            large: Vec::new(),
             heat_samples: 0,
             moves_fail: false,
             now_ms: 0,
@@ -63,12 +65,11 @@ impl Node {
     }
 
     fn state(&mut self, load: Workload) -> State {
-        let share = |core| {
-            let slots = self.map.slots_of(core);
+        let mut shares = vec![0.0; self.active];
+        for (slots, core) in self.map.runs() {
             let hot = if slots.contains(&HOT_SLOT) { load.hot } else { 0.0 };
-            hot + (1.0 - load.hot) * slots.len() as f64 / f64::from(SLOTS)
-        };
-        let shares: Vec<f64> = (0..self.active).map(share).collect();
+            shares[core] += hot + (1.0 - load.hot) * slots.len() as f64 / f64::from(SLOTS);
+        }
         let serve = || self.machine.serve(load, &shares);
         *self.states.entry(load.key(&shares)).or_insert_with(serve)
     }
@@ -128,15 +129,17 @@ impl Node {
         }
     }
 
-    fn carry_out(&mut self, Decision { active, slots, reason, .. }: Decision) {
+    fn carry_out(&mut self, mut decision: Decision) {
+        self.balancer.keep_large_slots(&mut decision, self.large.clone());
+        let Decision { active, slots, reason } = decision;
         assert!(self.allowed.contains(&active), "{reason}");
         assert!((0..self.map.cores()).all(|core| slots.slots_of(core).is_empty() == (core >= active)), "{reason}");
         let reached = if self.moves_fail { self.map.towards(&slots, 100) } else { slots };
-        let shift = |core| u64::from(self.map.slots_of(core).end.abs_diff(reached.slots_of(core).end));
+        let shift = |core| u64::from(self.map.range_of(core).end.abs_diff(reached.range_of(core).end));
         let farthest = (0..reached.cores()).map(shift).max().unwrap();
         let transfers = (self.keys / KEYS_PER_TRANSFER) as u64 * farthest / u64::from(SLOTS);
         self.now_ms += transfers / TRANSFERS_PER_MS + SPREAD_MS;
-        self.active = reached.core_of(SLOTS - 1) + 1;
+        self.active = reached.cores_in_use();
         self.map = reached;
         self.changes += 1;
         self.balancer.moved(self.now_ms, !self.moves_fail);
@@ -155,9 +158,7 @@ fn cost(total: &CoreLoad) -> f64 {
 
 /// The load on a fixed number of cores with the best borders.
 fn on_fixed(machine: Machine, load: Workload, active: usize) -> CoreLoad {
-    // Ranges are contiguous, so two cores cannot isolate the hot slot.
-    let beside = if active == 2 { f64::from(HOT_SLOT) / f64::from(SLOTS) } else { 0.0 };
-    let hottest = (load.hot + (1.0 - load.hot) * beside).max(1.0 / active as f64);
+    let hottest = load.hot.max(1.0 / active as f64);
     let share = |core| if core == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };
     machine.serve(load, &(0..active).map(share).collect::<Vec<_>>()).total
 }
@@ -291,15 +292,27 @@ fn processors_are_left_to_neighbours_that_stay() {
 
 #[test]
 fn a_hot_slot_gets_its_own_core_and_even_heat_moves_nothing() {
-    for (seed, cores) in seeds().flat_map(|seed| [3, 8, 64].map(|cores| (seed, cores))) {
+    for (seed, cores) in seeds().flat_map(|seed| [2, 3, 8, 64].map(|cores| (seed, cores))) {
         let (mut node, load) = (Node::fixed(cores, seed), Workload::closed(2000, 16));
         node.run(load, 200_000 / cores as u64);
         assert_eq!(node.changes, 0);
         for duration_ms in [2_000, 200_000 / cores as u64] {
-            node.run(Workload { hot: 0.5, ..load }, duration_ms);
-            assert_eq!(node.map.slots_of(node.map.core_of(HOT_SLOT)).len(), 1);
+            node.run(Workload { hot: 0.6, ..load }, duration_ms);
+            assert!(node.map.isolates(HOT_SLOT));
         }
         assert!(node.changes <= 2);
+    }
+}
+
+#[test]
+fn a_large_slot_stays_on_its_core_and_the_others_make_way() {
+    for (hot, others) in [(0.0, 3900..4300), (0.2, 500..1800), (0.6, 0..1)] {
+        let (mut node, load) = (Node::fixed(4, 0), Workload { hot, ..Workload::closed(2000, 16) });
+        node.large = vec![(HOT_SLOT, 1)];
+        node.heat_samples = 256;
+        node.run(load, 60_000);
+        assert_eq!(node.map.core_of(HOT_SLOT), 1);
+        assert!(others.contains(&(node.map.slots_of(1).len() - 1)) && node.changes <= 2, "{}", node.map);
     }
 }
 
@@ -356,9 +369,9 @@ fn a_slot_that_delays_others_is_isolated_although_no_more_is_served() {
         assert!(script(20, |_, _| beside_hot_slot(count, micros, 0)).1.is_empty());
         let for_a_minute = |second, _| beside_hot_slot(if second < 60 { count } else { 0 }, micros, others);
         let (map, decisions) = script(2, for_a_minute);
-        assert_eq!(map.slots_of(map.core_of(HOT_SLOT)).len(), 1);
-        assert!(!decisions[0].is_urgent);
-        assert_eq!(script(80, for_a_minute).1.iter().map(|decision| decision.active).collect::<Vec<_>>(), [3, 1]);
+        assert!(map.isolates(HOT_SLOT));
+        assert_eq!(decisions.len(), 1);
+        assert_eq!(script(80, for_a_minute).1.iter().map(|decision| decision.active).collect::<Vec<_>>(), [2, 1]);
     }
 }
 

@@ -4,18 +4,18 @@
 use std::ops::ControlFlow;
 
 use super::entry::Entry;
-use super::{Keyspace, ValueRef, first_position};
+use super::{Keyspace, ValueRef, first_position, slot_at};
 
 impl Keyspace {
     /// Visits position, database, key, value and expiry in the order of positions. It starts at `from`, which is in one of this keyspace's slots, and
-    /// ends with `last_slot` or its own last one. Returns the last position that it has covered, or what `visit` breaks with.
+    /// ends with `last_slot` or before the next slot of another core. Returns the last position that it has covered, or what `visit` breaks with.
     pub fn export_range(
         &self,
         mut from: u64,
         last_slot: u16,
         mut visit: impl FnMut(u64, usize, &[u8], ValueRef<'_>, Option<u64>) -> ControlFlow<u64>,
     ) -> u64 {
-        let last = first_position(last_slot.min(self.slots.end - 1)) | (first_position(1) - 1);
+        let last = first_position(last_slot.min(self.slots.end_of_run(slot_at(from)) - 1)) | (first_position(1) - 1);
         let tables: Vec<_> = self.tables.iter().enumerate().filter(|(_, table)| table.len() > 0).collect();
         let mut sorted: Vec<(u64, usize, &Entry)> = Vec::new();
         loop {

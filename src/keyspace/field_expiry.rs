@@ -229,7 +229,7 @@ impl Keyspace {
             {
                 progress.steps += 1;
                 // Its slot may be another core's by now.
-                if !self.slots.contains(&hash.slot) {
+                if !self.slots.contains(hash.slot) {
                     continue;
                 }
                 let Some(place) = self.tables[db].find_hash(&self.hasher, hash) else { continue };

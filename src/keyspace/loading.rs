@@ -2,8 +2,6 @@
 //!
 //! Expired keys are loaded too; normal expiry deals with them afterwards.
 
-use std::ops::Range;
-
 use super::entry::Entry;
 use super::eviction::Policy;
 use super::hash::{Hasher, KeyHash};
@@ -11,12 +9,13 @@ use super::space::Garbage;
 use super::table::Table;
 use super::{Keyspace, Kind, NewCollection, NewStr, ValueRef};
 use crate::rdb::Access;
+use crate::slots::SlotSet;
 use crate::types::Object;
 
 /// All databases of one shard, filled key by key.
 #[derive(Debug)]
 pub struct Incoming {
-    slots: Range<u16>,
+    slots: SlotSet,
     tables: Vec<Table>,
     hasher: Hasher,
 }
@@ -32,7 +31,7 @@ impl Incoming {
 
     /// Whether keys of that slot belong here.
     pub fn has_slot(&self, slot: u16) -> bool {
-        self.slots.contains(&slot)
+        self.slots.contains(slot)
     }
 
     #[inline]
@@ -136,7 +135,7 @@ impl Keyspace {
     pub fn incoming(&self) -> Incoming {
         Incoming {
             slots: self.slots.clone(),
-            tables: (0..self.tables.len()).map(|_| Table::new(&self.slots)).collect(),
+            tables: (0..self.tables.len()).map(|_| Table::new(&self.slots.span())).collect(),
             hasher: self.hasher.clone(),
         }
     }

@@ -8,17 +8,18 @@
 //! - any number is a valid cursor: below the shard's range it means the start, above it the end
 //! - a call visits `count` entries and those of the last one's position, and one segment's worth of hashing more
 //!
-//! Shards share the cursor space: a walk of the node goes on in the next shard at [`first_position`](super::first_position) of its first slot.
+//! Shards share the cursor space: a walk of the node changes the shard wherever the slots do, at a [`first_position`](super::first_position).
 
 use super::entry::Entry;
-use super::{Keyspace, Kind};
+use super::{Keyspace, Kind, slot_at};
+use crate::slots::SLOTS;
 
 /// Where a walk goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// A cursor of this shard; never 0.
     At(u64),
-    /// Everything in this shard was visited.
+    /// Everything that was asked of this shard was visited.
     End,
 }
 
@@ -34,18 +35,32 @@ pub struct Met<'a> {
 const EMPTY_SEGMENTS_PER_ENTRY: usize = 10;
 
 impl Keyspace {
-    /// SCAN: visits some `count` entries from the cursor on.
-    pub fn scan(&self, db: usize, cursor: u64, count: usize, now_ms: u64, mut emit: impl FnMut(Met<'_>)) -> Next {
-        self.walk(db, cursor, count, |entry| {
+    /// Visits some `count` entries from the cursor on.
+    pub fn scan(&self, db: usize, cursor: u64, count: usize, now_ms: u64, emit: impl FnMut(Met<'_>)) -> Next {
+        self.scan_below(db, cursor, SLOTS, count, now_ms, emit)
+    }
+
+    /// The same in the slots below `end`.
+    pub fn scan_below(
+        &self,
+        db: usize,
+        cursor: u64,
+        end: u16,
+        count: usize,
+        now_ms: u64,
+        mut emit: impl FnMut(Met<'_>),
+    ) -> Next {
+        self.walk(db, cursor, end, count, |entry| {
             emit(Met { key: entry.key(), kind: entry.kind(), is_due: entry.is_due(now_ms) });
         })
     }
 
-    pub(super) fn walk(&self, db: usize, cursor: u64, count: usize, mut visit: impl FnMut(&Entry)) -> Next {
+    pub(super) fn walk(&self, db: usize, cursor: u64, end: u16, count: usize, mut visit: impl FnMut(&Entry)) -> Next {
         let table = &self.tables[db];
         let mut left = count.max(1);
         let mut empty_left = left.saturating_mul(EMPTY_SEGMENTS_PER_ENTRY);
-        let mut at = table.enter(cursor);
+        let is_below = |position: &u64| slot_at(*position) < end;
+        let mut at = table.enter(cursor).filter(is_below);
         let mut sorted: Vec<(u64, &Entry)> = Vec::new();
         while let Some(from) = at {
             let (number, last) = table.segment_at(from);
@@ -53,7 +68,7 @@ impl Keyspace {
             sorted.clear();
             segment.iter().for_each(Entry::prefetch);
             let placed = segment.iter().map(|entry| (self.hasher.position(entry.key()), entry));
-            sorted.extend(placed.filter(|(position, _)| *position >= from));
+            sorted.extend(placed.filter(|(position, _)| *position >= from && is_below(position)));
             sorted.sort_unstable_by_key(|(position, _)| *position);
             if sorted.is_empty() {
                 empty_left -= 1;
@@ -65,7 +80,7 @@ impl Keyspace {
                 group.iter().for_each(|(_, entry)| visit(entry));
                 left = left.saturating_sub(group.len());
             }
-            at = table.behind(last);
+            at = table.behind(last).filter(is_below);
             if let Some(next) = at
                 && (left == 0 || empty_left == 0)
             {

@@ -36,7 +36,7 @@ fn scan_all(space: &Keyspace, count: usize, now_ms: u64) -> Vec<String> {
 #[test]
 fn finds_everything_once_without_changes() {
     for (shard, shards) in [(0, 1), (1, 3), (2, 3), (6, 7)] {
-        let slots = SlotMap::even(shards).slots_of(shard);
+        let slots = SlotMap::even(shards).range_of(shard);
         let mut space = Keyspace::new(slots.clone(), 1, 5);
         let keys: Vec<String> = (0..20_000).map(|n| format!("key:{n}")).collect();
         let mut keys: Vec<String> = keys.into_iter().filter(|key| slots.contains(&slot_of(key.as_bytes()))).collect();
@@ -165,7 +165,7 @@ proptest! {
 
     #[test]
     fn any_number_is_a_cursor(cursor: u64, shard in 0..5usize, count in 0..50usize) {
-        let slots = SlotMap::even(5).slots_of(shard);
+        let slots = SlotMap::even(5).range_of(shard);
         let mut space = Keyspace::new(slots.clone(), 1, 5);
         let keys = (0..2000).map(|n| format!("key:{n}")).filter(|key| slots.contains(&slot_of(key.as_bytes())));
         keys.for_each(|key| put(&mut space, &key, Expiry::None));

@@ -7,6 +7,7 @@ use std::ops::Range;
 use super::Keyspace;
 use super::table::Table;
 use super::table::transfer::Detached;
+use crate::slots::SlotSet;
 
 /// The keys of some slots on their way to another core.
 #[derive(Debug)]
@@ -19,12 +20,12 @@ pub struct Moving {
 
 impl Keyspace {
     /// This core has other slots from now on. There are no keys in those that go.
-    pub fn set_slots(&mut self, slots: Range<u16>) {
+    pub fn set_slots(&mut self, slots: SlotSet) {
         if slots == self.slots {
             return;
         }
         debug_assert!(self.lent.is_empty() && self.away.iter().all(|away| *away == 0), "keys are away");
-        self.tables.iter_mut().for_each(|table| table.set_slots(&slots));
+        self.tables.iter_mut().for_each(|table| table.change_slots(&self.slots, &slots));
         self.sampler.clear();
         self.slots = slots;
     }
@@ -38,19 +39,22 @@ impl Keyspace {
         self.used_tables().map(Table::transfers).sum()
     }
 
-    /// Those of the slots that would leave if this core had only `kept`; any number above `enough` stands for more.
-    pub fn transfers_outside(&self, kept: &Range<u16>, enough: usize) -> usize {
-        let own = &self.slots;
-        let outside = [own.start..kept.start.clamp(own.start, own.end), kept.end.clamp(own.start, own.end)..own.end];
-        self.used_tables().flat_map(|table| outside.iter().map(|slots| table.transfers_of(slots, enough))).sum()
+    /// Those of some slots; any number above `enough` stands for more.
+    pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
+        self.used_tables().map(|table| table.transfers_of(slots, enough)).sum()
     }
 
-    /// Whether a single slot that would leave takes more than `most` transfers.
-    pub fn has_large_slot_outside(&self, kept: &Range<u16>, most: usize) -> bool {
+    /// The slots that take more than `most` transfers each.
+    pub fn large_slots(&self, most: usize) -> Vec<u16> {
+        if self.transfers() <= most {
+            return Vec::new();
+        }
         let tables: Vec<_> = self.used_tables().collect();
-        let is_large =
-            |slot: u16| tables.iter().map(|table| table.transfers_of(&(slot..slot + 1), most)).sum::<usize>() > most;
-        self.transfers() > most && self.slots().filter(|slot| !kept.contains(slot)).any(is_large)
+        // Counting them all would mean a walk over every segment.
+        let may_be_large =
+            |slot: &u16| 4 * tables.iter().map(|table| table.estimate_transfers(*slot)).sum::<usize>() > most;
+        let is_large = |slot: &u16| self.transfers_of(&(*slot..slot + 1), most) > most;
+        self.slots.iter().filter(may_be_large).filter(is_large).collect()
     }
 
     /// Takes all keys of these slots out.
@@ -101,9 +105,9 @@ mod tests {
         let next = cores[1].scan(0, 0, 3000, 0, |_| found += 1);
         let super::super::Next::At(cursor) = next else { panic!("there are more") };
         let [first, second] = &mut cores;
-        first.set_slots(0..SLOTS);
+        first.set_slots((0..SLOTS).collect());
         first.take_in(second.take_slots(&(100..SLOTS)));
-        second.set_slots(SLOTS..SLOTS);
+        second.set_slots(SlotSet::default());
         assert_eq!((second.len(0), second.len(1), first.len(0) + first.len(1)), (0, 0, keys.len()));
         let below = keys.iter().enumerate().filter(|(n, key)| n % 2 == 0 && slot_of(key.as_bytes()) < 100).count();
         assert_eq!(first.scan(0, cursor, usize::MAX, 0, |_| found += 1), super::super::Next::End);

@@ -25,7 +25,7 @@ fn text(value: StrRef<'_>) -> Value {
 fn contents(space: &Keyspace) -> Contents {
     let mut all = Contents::new();
     for db in 0..space.databases() {
-        let next = space.walk(db, 0, usize::MAX, |entry| {
+        let next = space.walk(db, 0, SLOTS, usize::MAX, |entry| {
             let value = (text(entry.string()), entry.expire_at_ms());
             assert!(all.insert((db as u32, entry.key().to_vec()), value).is_none());
         });

@@ -15,7 +15,7 @@ use super::removals::Removals;
 use super::scan::Next;
 use super::snapshot::Snapshot;
 use super::table::{EntryPlace, Table};
-use crate::slots::slot_of;
+use crate::slots::{SLOTS, SlotSet, slot_of};
 use crate::types::value::{Kind, ValueRef};
 
 /// Expired keys that RANDOMKEY meets before it looks for the next that has not.
@@ -49,7 +49,8 @@ pub struct DbStats {
 /// The keyspace of one shard. Methods that take a database panic when there is no such database.
 #[derive(Debug)]
 pub struct Keyspace {
-    pub(super) slots: Range<u16>,
+    /// The tables cover these and the gaps between them.
+    pub(super) slots: SlotSet,
     pub(super) tables: Vec<Table>,
     pub(super) hasher: Hasher,
     pub(super) dice: Dice,
@@ -79,7 +80,7 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// An empty keyspace of a range of slots that is not empty. The seed should be random and the same for all shards of the process.
+    /// An empty keyspace of a range of slots. The seed should be random and the same for all shards of the process.
     pub fn new(slots: Range<u16>, databases: usize, seed: u64) -> Self {
         Self {
             tables: (0..databases).map(|_| Table::new(&slots)).collect(),
@@ -98,7 +99,7 @@ impl Keyspace {
             epoch: 0,
             stale_marks: None,
             snapshot: None,
-            slots,
+            slots: slots.collect(),
         }
     }
 
@@ -122,8 +123,8 @@ impl Keyspace {
     }
 
     /// The slots that belong to this shard.
-    pub fn slots(&self) -> Range<u16> {
-        self.slots.clone()
+    pub fn slots(&self) -> &SlotSet {
+        &self.slots
     }
 
     /// Keys of a database, those that have expired but were not met yet included.
@@ -176,7 +177,7 @@ impl Keyspace {
     /// Empties a database in constant time. What was in it is freed as the caller drops the garbage.
     pub fn flush(&mut self, db: usize) -> Garbage {
         self.sampler.clear();
-        let table = std::mem::replace(&mut self.tables[db], Table::new(&self.slots));
+        let table = std::mem::replace(&mut self.tables[db], Table::new(&self.slots.span()));
         self.let_go(table)
     }
 
@@ -288,7 +289,7 @@ impl Keyspace {
         now_ms: u64,
         mut visit: impl FnMut(&[u8], super::ValueRef<'_>, Option<u64>),
     ) -> Next {
-        self.walk(db, cursor, budget, |entry| {
+        self.walk(db, cursor, SLOTS, budget, |entry| {
             if !entry.is_due(now_ms) {
                 visit(entry.key(), entry.value(), entry.expire_at_ms());
             }

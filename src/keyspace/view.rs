@@ -152,7 +152,7 @@ impl KeyView<'_> {
     #[inline]
     fn hash(&mut self, key: &[u8]) -> KeyHash {
         let hash = self.find_hash(key);
-        if self.is_mixed || !self.space.slots.contains(&hash.slot) {
+        if self.is_mixed || !self.space.slots.contains(hash.slot) {
             self.find_home(hash, key);
         }
         hash

@@ -44,6 +44,8 @@ pub struct BalanceInfo {
     pub put_off: u64,
     /// The last of either, with its reason.
     pub last: String,
+    /// The runs of slots with their cores.
+    pub slot_map: String,
 }
 
 #[derive(Clone, Debug, Default)]

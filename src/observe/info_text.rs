@@ -406,6 +406,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
         "rebalances": "{}", node.balance.changes;
         "rebalances_put_off": "{}", node.balance.put_off;
         "last_rebalance": "{}", node.balance.last.replace([',', '=', ':'], ";");
+        "slot_map": "{}", node.balance.slot_map;
     );
     for (index, shard) in node.shards.iter().enumerate() {
         let counters = &shard.counters;

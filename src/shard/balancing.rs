@@ -18,12 +18,12 @@ use super::fanout::{ask, on_all};
 use super::limits::WEIGHED_A_ROUND;
 use super::processors::Gauge;
 use super::role::Role;
-use super::slot_moves::{Need, check_slot_sizes, move_slots};
+use super::slot_moves::{Need, find_large_slots, move_slots};
 use super::{Shard, ShardIo, Shared};
 use crate::balance::{Balancer, CoreLoad, Decision, Sample, WARM};
 use crate::base::random::random_u64;
 use crate::base::sys;
-use crate::commands::Outcome;
+use crate::commands::{Error, Outcome};
 use crate::config::Balance;
 use crate::observe::info::BalanceInfo;
 use crate::observe::stats::Counters;
@@ -45,6 +45,10 @@ const LONGEST_SLEEP: f64 = 1e-3;
 const ASLEEP: f64 = 0.01;
 /// A primary's stream waits for no reply, so it counts as many clients.
 const STREAM_CLIENTS: f64 = 256.0;
+/// Slots that each round of `shards-balance shuffle` pins.
+const SHUFFLED_PINS: usize = 2;
+
+const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
 
 /// A core's part.
 #[derive(Default)]
@@ -176,9 +180,12 @@ impl Driver {
         if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
             let active = active.clamp(*allowed.start(), *allowed.end());
             let slots = SlotMap::even_over(active, self.shared.shards());
-            let decision = Decision { active, slots, is_urgent: false, reason: "the configuration has changed".into() };
-            self.is_unfinished = !self.carry_out(decision, Need::Required).await;
+            let mut decision = Decision { active, slots, reason: "the configuration has changed".into() };
             self.balancer = Balancer::default();
+            if self.mode == Balance::Yes {
+                self.balancer.keep_large_slots(&mut decision, find_large_slots(&self.core).await);
+            }
+            self.is_unfinished = !self.carry_out(decision, Need::Required).await;
             return;
         }
         match config.balance() {
@@ -244,17 +251,16 @@ impl Driver {
     }
 
     /// Tries what the balancer suggests, and tells it the result.
-    async fn follow(&mut self, decision: Decision) {
-        let need = match check_slot_sizes(&self.core, &decision.slots).await {
-            Ok(()) => Need::Optional,
-            // One long wait is better than a saturated node that can never grow. It does not recur, as the way back is refused.
-            Err(_) if decision.is_urgent => Need::Required,
-            refusal => {
-                self.record(decision, &refusal);
-                return self.balancer.refused();
-            }
-        };
-        let has_moved = self.carry_out(decision, need).await;
+    async fn follow(&mut self, mut decision: Decision) {
+        let large = find_large_slots(&self.core).await;
+        let needed = large.iter().map(|(_, core)| core + 1).max().unwrap_or(0);
+        if decision.active < needed && needed >= self.shared.active_shards() {
+            self.record(decision, &Err(LARGE_SLOT));
+            return self.balancer.refused();
+        }
+        decision.active = decision.active.max(needed);
+        self.balancer.keep_large_slots(&mut decision, large);
+        let has_moved = self.carry_out(decision, Need::Optional).await;
         self.balancer.moved(self.now_ms(), has_moved);
     }
 
@@ -275,7 +281,7 @@ impl Driver {
             }
         };
         self.core.with(|shard, _| {
-            let with_slots = shard.slots.core_of(SLOTS - 1) + 1;
+            let with_slots = shard.slots.cores_in_use();
             self.shared.active.store(if outcome.is_ok() { active } else { before.max(with_slots) }, Ordering::Relaxed);
             let info = &mut shard.balancing.info;
             *if outcome.is_ok() { &mut info.changes } else { &mut info.put_off } += 1;
@@ -294,8 +300,15 @@ impl Driver {
         }
     }
 
-    /// Lets the cores from `first` on give connections away.
-    async fn move_connections(&self, first: usize, busy: Vec<f64>) {
+    /// Lets the cores from `first` on give connections away. One that isolates a disturbing slot counts as saturated, and gets no new ones.
+    async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
+        let slots = self.core.with(|shard, _| shard.slots.clone());
+        let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
+        let avoided = isolated.map_or(usize::MAX, |slot| slots.core_of(slot));
+        self.shared.avoided.store(avoided, Ordering::Relaxed);
+        if let Some(busy) = busy.get_mut(avoided) {
+            *busy = 1.0;
+        }
         let busy: Arc<[f64]> = busy.into();
         let has_clients = |id: &usize| self.shared.clients[*id].0.load(Ordering::Relaxed) > 0;
         let tell = |id| {
@@ -309,8 +322,10 @@ impl Driver {
 
     async fn shuffle(&self) {
         let active = self.shared.active_shards();
-        let slots = SlotMap::even_over(1 + random_u64() as usize % active, self.shared.shards());
-        self.carry_out(Decision { active, slots, is_urgent: false, reason: "shuffling".into() }, Need::Optional).await;
+        let any_core = || random_u64() as usize % active;
+        let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_core()));
+        let slots = SlotMap::even_over(1 + any_core(), self.shared.shards()).pinning(pins);
+        self.carry_out(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
         on_all(&self.core, |shard, io| shard.shuffle_connections(io)).await;
     }
 }

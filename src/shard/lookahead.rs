@@ -106,7 +106,7 @@ impl Shard {
             {
                 let slot = slots::slot_of(key);
                 command.known.slot = Some(slot);
-                if self.data.keyspace.slots().contains(&slot) {
+                if self.data.keyspace.slots().contains(slot) {
                     let hash = self.data.keyspace.hash(key, slot);
                     command.known.hash = Some(hash);
                     ahead.hashes.push(hash);

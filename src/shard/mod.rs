@@ -167,7 +167,7 @@ impl Shard {
             now_ms: clock::unix_ms(),
             stop: false,
             dispatch: dispatch::Dispatch::new(&commands, &config),
-            data: data::Data::new(slots.slots_of(id), &config, seed),
+            data: data::Data::new(slots.range_of(id), &config, seed),
             transactions: Default::default(),
             scripts: scripts::Scripts::new(shared.scripts.clone(), &config),
             clients: Default::default(),

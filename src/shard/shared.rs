@@ -23,6 +23,8 @@ pub struct Shared {
     shards: usize,
     /// The first so many shards get connections; the others sleep.
     pub active: AtomicUsize,
+    /// The shard that gets no new connections, as they would wait behind its hot slot; `usize::MAX` if there is none.
+    pub avoided: AtomicUsize,
     pub(super) processors: Processors,
     /// What every executor begins with.
     pub first_slots: SlotMap,
@@ -86,6 +88,7 @@ impl Shared {
         Shared {
             shards,
             active: AtomicUsize::new(shards),
+            avoided: AtomicUsize::new(usize::MAX),
             processors: Processors::of_process(),
             first_slots: SlotMap::even(shards),
             run_id: random_hex(),

@@ -28,16 +28,16 @@ use crate::commands::Error;
 use crate::keyspace::Moving;
 use crate::runtime::{Core, ExecutorId};
 use crate::session::batch::Batch;
-use crate::slots::{SLOTS, SlotMap};
-use crate::tracking::Readers;
+use crate::slots::{Handover, SLOTS, SlotMap};
+use crate::tracking;
 use crate::transaction::checkout::for_each_claim;
 use crate::transaction::waiters::{MovedQueue, Waiter};
 use crate::transaction::watch::{MovedVersions, Watched};
 
 /// Transfers (as a rule, segments of some 80 keys) that leave one core at once: a few milliseconds of standing still. One slot moves as a whole, even if it takes more.
 const TRANSFERS_A_STEP: usize = 4 * 1024;
-/// A slot that takes more stays where it is, unless the move is required.
-const TRANSFERS_A_SLOT: usize = 4 * TRANSFERS_A_STEP;
+/// A slot that takes more is large: it stays where it is, unless the configuration demands otherwise.
+const TRANSFERS_A_SLOT: usize = 2 * TRANSFERS_A_STEP;
 /// How often it is looked at least whether what is under way has ended. Where ticks are long, so is each look.
 const LEAST_LOOKS: usize = 3;
 /// The pause between two looks.
@@ -45,12 +45,11 @@ const LOOK_AGAIN: Duration = Duration::from_micros(100);
 
 const MOVING: Error = Error::text("ERR slots are changing their core already");
 const ENDING: Error = Error::text("ERR server is shutting down");
-const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
 
 /// How much a move may delay clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// An operator has asked for it, or the node cannot grow otherwise.
+    /// An operator has asked for it.
     Required,
     Optional,
 }
@@ -137,22 +136,21 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     }
     flag(false);
     if steps > 0 {
-        let slots = core.with(|shard, _| shard.slot_counts());
+        let slots = core.with(|shard, _| shard.slots.clone());
         info!(
-            "Slots have changed their core in {steps} steps and {} ms: each has {slots:?} now",
+            "Slots have changed their core in {steps} steps and {} ms: the map is {slots} now",
             started.elapsed().as_millis()
         );
     }
     outcome
 }
 
-/// Fails if `target` moves a slot above [`TRANSFERS_A_SLOT`].
-pub async fn check_slot_sizes(core: &Rc<Core<Shard>>, target: &SlotMap) -> Result<(), Error> {
-    let map = target.clone();
-    let look = move |shard: &mut Shard, _: &mut ShardIo| {
-        shard.data.keyspace.has_large_slot_outside(&map.slots_of(shard.id), TRANSFERS_A_SLOT)
+/// The slots above [`TRANSFERS_A_SLOT`], each with its core.
+pub async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
+    let look = |shard: &mut Shard, _: &mut ShardIo| -> Vec<_> {
+        shard.data.keyspace.large_slots(TRANSFERS_A_SLOT).into_iter().map(|slot| (slot, shard.id)).collect()
     };
-    if on_all(core, look).await.contains(&true) { Err(LARGE_SLOT) } else { Ok(()) }
+    on_all(core, look).await.concat()
 }
 
 /// The next map on the way. `None` at the end of the way.
@@ -248,14 +246,7 @@ async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
 
 /// Hands over what belongs to other cores by this map.
 async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
-    let own = core.with(|shard, _| shard.id);
-    let before = core.with(|shard, _| shard.slots.slots_of(own));
-    for to in (0..map.cores()).filter(|to| *to != own) {
-        let theirs = map.slots_of(to);
-        let slots = theirs.start.max(before.start)..theirs.end.min(before.end);
-        if slots.is_empty() {
-            continue;
-        }
+    for Handover { slots, to } in core.with(|shard, _| shard.slots.handovers(shard.id, map)) {
         let belongings = core.with(|shard, _| shard.take_belongings(&slots));
         ask(core, to, |shard, _| shard.take_in_belongings(belongings)).await;
     }
@@ -266,7 +257,7 @@ struct Belongings {
     keys: Moving,
     queues: Vec<MovedQueue>,
     versions: MovedVersions,
-    readers: Vec<(Box<[u8]>, Readers)>,
+    readers: Vec<tracking::Part>,
     expiries: MovedExpiries,
 }
 
@@ -276,20 +267,20 @@ impl Shard {
         (0..self.slots.cores()).map(|core| self.slots.slots_of(core).len()).collect()
     }
 
-    /// The work of moving all of this core's slots. A key in the tracking table or among a replica's own expiries counts as one transfer.
+    /// The work of moving all of this core's slots. A key among a replica's own expiries counts as one transfer.
     pub(super) fn transfers(&self) -> usize {
-        self.data.keyspace.transfers() + self.caching.table.keys() + self.data.own_expiries.len()
+        self.data.keyspace.transfers() + self.data.own_expiries.len()
     }
 
     /// By how many slots the borders can move towards `target` while this core stays within [`TRANSFERS_A_STEP`]; at least by one.
     fn longest_step(&self, target: &SlotMap) -> u16 {
-        let own = self.slots.slots_of(self.id);
+        let transfers = |Handover { slots, .. }: &Handover| {
+            let expiries = self.data.own_expiries.in_slots(slots).take(TRANSFERS_A_STEP + 1).count();
+            self.data.keyspace.transfers_of(slots, TRANSFERS_A_STEP) + expiries
+        };
         let fits = |slots: u16| {
-            let kept = self.slots.towards(target, slots).slots_of(self.id);
-            let staying = own.start.max(kept.start)..own.end.min(kept.end);
-            let expiries = self.data.own_expiries.len() * (own.len() - staying.len()) / own.len().max(1);
-            let keys = self.data.keyspace.transfers_outside(&kept, TRANSFERS_A_STEP);
-            keys + self.caching.table.keys_outside(&kept) + expiries <= TRANSFERS_A_STEP
+            let handovers = self.slots.handovers(self.id, &self.slots.towards(target, slots));
+            handovers.iter().map(transfers).sum::<usize>() <= TRANSFERS_A_STEP
         };
         if fits(SLOTS) {
             return SLOTS;
@@ -356,14 +347,9 @@ impl Shard {
         stays
     }
 
-    /// Keys of other cores are to come: this one has its old slots and its new ones, and what lies between.
+    /// Keys of other cores are to come: this one has its old slots and its new ones.
     fn widen_slots(&mut self, map: &SlotMap) {
-        let (old, new) = (self.data.keyspace.slots(), map.slots_of(self.id));
-        self.data.keyspace.set_slots(match (old.is_empty(), new.is_empty()) {
-            (true, _) => new,
-            (_, true) => old,
-            (false, false) => old.start.min(new.start)..old.end.max(new.end),
-        });
+        self.data.keyspace.set_slots(self.data.keyspace.slots().union(&map.slots_of(self.id)));
     }
 
     /// From now on this core has the slots of that map, and goes by it.
@@ -391,9 +377,7 @@ impl Shard {
         self.data.keyspace.take_in(keys);
         self.metrics.stats.counters.keys_moved_in += (self.key_count() - before) as u64;
         self.data.own_expiries.take_in(expiries);
-        for (key, readers) in readers {
-            readers.for_each(|reader| self.caching.table.remember(&key, reader));
-        }
+        self.caching.table.take_in(readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.take_in(queues, versions);
         // One that became ready while clients were paused is still to be served.

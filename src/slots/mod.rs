@@ -7,7 +7,7 @@ mod map;
 mod set;
 mod topology;
 
-pub use map::SlotMap;
+pub use map::{Handover, SlotMap};
 pub use set::SlotSet;
 pub use topology::{CoreEndpoint, Endpoint, NodeIndex, Topology};
 

@@ -1,7 +1,7 @@
 //! A set of slots, as a bitmap.
 
 use std::fmt;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use super::SLOTS;
 
@@ -37,6 +37,30 @@ impl SlotSet {
 
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
+    }
+
+    /// From the first slot to the last, with the gaps between them.
+    pub fn span(&self) -> Range<u16> {
+        let used = || (0..SLOTS).step_by(64).zip(self.0.iter()).filter(|(_, word)| **word != 0);
+        let start = used().next().map_or(0, |(first, word)| first + word.trailing_zeros() as u16);
+        start..used().last().map_or(0, |(first, word)| first + 64 - word.leading_zeros() as u16)
+    }
+
+    /// The first slot from this one on that is not in the set, or [`SLOTS`].
+    pub fn end_of_run(&self, slot: u16) -> u16 {
+        let mut end = slot;
+        while end < SLOTS && self.contains(end) {
+            end += (self.0[usize::from(end / 64)] >> (end % 64)).trailing_ones() as u16;
+        }
+        end
+    }
+
+    pub fn union(&self, other: &SlotSet) -> SlotSet {
+        SlotSet(Box::new(std::array::from_fn(|at| self.0[at] | other.0[at])))
+    }
+
+    pub fn difference(&self, other: &SlotSet) -> SlotSet {
+        SlotSet(Box::new(std::array::from_fn(|at| self.0[at] & !other.0[at])))
     }
 
     /// In ascending order.
@@ -89,5 +113,9 @@ mod tests {
         set.remove(128);
         assert_eq!(set.ranges().collect::<Vec<_>>(), [0..=0, 60..=127, 129..=199, 16383..=16383]);
         assert_eq!(set.len(), 141);
+        assert_eq!([0, 1, 60, 130, 16383].map(|slot| set.end_of_run(slot)), [1, 1, 128, 200, SLOTS]);
+        let ends: SlotSet = [0, SLOTS - 1].into_iter().collect();
+        assert_eq!((set.span(), set.difference(&ends).span(), SlotSet::default().span()), (0..SLOTS, 60..200, 0..0));
+        assert_eq!(set.difference(&ends).union(&ends), set);
     }
 }

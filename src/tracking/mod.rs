@@ -20,7 +20,7 @@ mod table;
 pub use messages::{MESSAGE_BYTES, Messages, Notice, Reason, Text, Texts, Value};
 pub use prefixes::Prefixes;
 pub use settings::{Mode, Redirect, Settings};
-pub use table::{Readers, Table};
+pub use table::{Part, Readers, Table};
 
 use crate::runtime::{ExecutorId, SocketId};
 

@@ -3,9 +3,9 @@
 //! Invariants
 //! - every key in the table has a reader
 //! - of one place among a core's sockets only the youngest client is kept for a key, so those that left do not pile up
-//! - `index` has one number for each of `entries`, found by its key
+//! - a slot has a part exactly while it has a key
 //!
-//! The entries are in a vector, so that one can be drawn by lot when the table is too large.
+//! Each slot has a hash table of its own, which changes its core by pointer.
 
 use std::hash::BuildHasher;
 use std::ops::Range;
@@ -93,103 +93,133 @@ struct Entry {
     readers: Readers,
 }
 
+/// The keys of one slot. It has its own hasher, as it may go to another core.
+#[derive(Debug)]
+pub struct Part {
+    slot: u16,
+    entries: HashTable<Entry>,
+    hasher: DefaultHashBuilder,
+    /// Readers of all its keys together.
+    items: usize,
+}
+
 /// Keys that were read, each with its readers.
 #[derive(Debug, Default)]
 pub struct Table {
-    entries: Vec<Entry>,
-    /// The slot of each entry, so that a move of slots reads only the keys that leave.
-    slots: Vec<u16>,
-    index: HashTable<u32>,
-    hasher: DefaultHashBuilder,
-    /// Readers of all keys together.
+    parts: Vec<Part>,
+    /// Where in `parts` each slot is.
+    places: HashMap<u16, usize>,
+    keys: usize,
     items: usize,
 }
 
 impl Table {
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.keys == 0
     }
 
     pub fn keys(&self) -> usize {
-        self.entries.len()
+        self.keys
     }
 
+    /// Readers of all keys together.
     pub fn items(&self) -> usize {
         self.items
     }
 
     pub fn clear(&mut self) {
-        *self = Table { hasher: self.hasher.clone(), ..Table::default() };
+        *self = Table::default();
     }
 
     /// Notes that a client has read a key.
     pub fn remember(&mut self, key: &[u8], tracker: Tracker) {
-        let hash = self.hasher.hash_one(key);
-        let known = self.index.find(hash, |at| *self.entries[*at as usize].key == *key);
-        if let Some(at) = known {
-            let added = self.entries[*at as usize].readers.add(tracker);
-            self.items += usize::from(added);
-            return;
+        let slot = slot_of(key);
+        let at = *self.places.entry(slot).or_insert_with(|| {
+            self.parts.push(Part { slot, entries: HashTable::new(), hasher: Default::default(), items: 0 });
+            self.parts.len() - 1
+        });
+        let Part { entries, hasher, items, .. } = &mut self.parts[at];
+        let hash = hasher.hash_one(key);
+        let is_new = match entries.find_mut(hash, |entry| *entry.key == *key) {
+            Some(entry) => entry.readers.add(tracker),
+            None => {
+                let entry = Entry { key: key.into(), readers: Readers::new(tracker) };
+                entries.insert_unique(hash, entry, |entry| hasher.hash_one(&*entry.key));
+                self.keys += 1;
+                true
+            }
+        };
+        if is_new {
+            *items += 1;
+            self.items += 1;
         }
-        let (entries, hasher) = (&self.entries, &self.hasher);
-        let at = entries.len() as u32;
-        self.index.insert_unique(hash, at, |at| hasher.hash_one(&*entries[*at as usize].key));
-        self.entries.push(Entry { key: key.into(), readers: Readers::new(tracker) });
-        self.slots.push(slot_of(key));
-        self.items += 1;
     }
 
     /// Forgets a key; who had read it.
     pub fn take(&mut self, key: &[u8]) -> Option<Readers> {
-        let hash = self.hasher.hash_one(key);
-        let found = self.index.find_entry(hash, |at| *self.entries[*at as usize].key == *key);
-        let (at, _) = found.ok()?.remove();
-        Some(self.remove(at).readers)
+        let at = *self.places.get(&slot_of(key))?;
+        let part = &mut self.parts[at];
+        let (entry, _) = part.entries.find_entry(part.hasher.hash_one(key), |entry| *entry.key == *key).ok()?.remove();
+        self.note_removal(at, &entry);
+        Some(entry.readers)
     }
 
-    pub fn keys_outside(&self, slots: &Range<u16>) -> usize {
-        self.slots.iter().filter(|slot| !slots.contains(slot)).count()
-    }
-
-    /// Forgets the keys in these slots; they and who had read them.
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(Box<[u8]>, Readers)> {
-        let places: Vec<u64> =
-            (0..).zip(&self.slots).filter(|(_, slot)| slots.contains(slot)).map(|(at, _)| at).collect();
-        // From the back, as the last entry fills each gap.
-        places.into_iter().rev().filter_map(|at| self.take_any(at)).collect()
-    }
-
-    /// Forgets the key that `dice` falls on, any number; it and who had read it.
+    /// Forgets the key that `dice` falls on, any number; it and who had read it. Every slot has the same chance, however many keys it has.
     pub fn take_any(&mut self, dice: u64) -> Option<(Box<[u8]>, Readers)> {
-        let at = dice.checked_rem(self.entries.len() as u64)? as u32;
-        let hash = self.hasher.hash_one(&*self.entries[at as usize].key);
-        if let Ok(found) = self.index.find_entry(hash, |known| *known == at) {
-            found.remove();
-        }
-        let Entry { key, readers } = self.remove(at);
-        Some((key, readers))
+        let parts = self.parts.len() as u64;
+        let at = dice.checked_rem(parts)? as usize;
+        let entries = &mut self.parts[at].entries;
+        let start = (dice / parts) as usize % entries.num_buckets();
+        let bucket = (start..entries.num_buckets()).chain(0..start).find(|at| entries.get_bucket(*at).is_some())?;
+        let (entry, _) = entries.get_bucket_entry(bucket).ok()?.remove();
+        self.note_removal(at, &entry);
+        Some((entry.key, entry.readers))
     }
 
-    /// Removes an entry that is out of the index already; the last one moves into its place.
-    fn remove(&mut self, at: u32) -> Entry {
-        let last = self.entries.len() as u32 - 1;
-        if at != last {
-            let hash = self.hasher.hash_one(&*self.entries[last as usize].key);
-            if let Some(moved) = self.index.find_mut(hash, |known| *known == last) {
-                *moved = at;
-            }
+    /// Takes out the keys in these slots, for another core's table.
+    pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<Part> {
+        let places: Vec<usize> = (0..self.parts.len()).filter(|at| slots.contains(&self.parts[*at].slot)).collect();
+        // From the back, as the last part fills each gap.
+        places.into_iter().rev().map(|at| self.remove_part(at)).collect()
+    }
+
+    /// Takes in slots of which this table has no key.
+    pub fn take_in(&mut self, parts: Vec<Part>) {
+        for part in parts {
+            self.keys += part.entries.len();
+            self.items += part.items;
+            let before = self.places.insert(part.slot, self.parts.len());
+            debug_assert!(before.is_none(), "slot {} is tracked on two cores", part.slot);
+            self.parts.push(part);
         }
-        let entry = self.entries.swap_remove(at as usize);
-        self.slots.swap_remove(at as usize);
+    }
+
+    /// Counts an entry out that has left the part at this place. A part that has shrunk much gives its memory back.
+    fn note_removal(&mut self, at: usize, entry: &Entry) {
+        let Part { entries, hasher, items, .. } = &mut self.parts[at];
+        *items -= entry.readers.len();
         self.items -= entry.readers.len();
-        // A table that has shrunk much gives its memory back.
-        if self.entries.capacity() > 64 && self.entries.len() < self.entries.capacity() / 4 {
-            let (entries, hasher) = (&mut self.entries, &self.hasher);
-            entries.shrink_to(entries.len() * 2);
-            self.slots.shrink_to(entries.len() * 2);
-            self.index.shrink_to(entries.len() * 2, |at| hasher.hash_one(&*entries[*at as usize].key));
+        self.keys -= 1;
+        if entries.is_empty() {
+            self.remove_part(at);
+        } else if entries.len() < entries.num_buckets() / 8 {
+            entries.shrink_to(2 * entries.len(), |entry| hasher.hash_one(&*entry.key));
         }
-        entry
+    }
+
+    fn remove_part(&mut self, at: usize) -> Part {
+        let part = self.parts.swap_remove(at);
+        self.places.remove(&part.slot);
+        if let Some(moved) = self.parts.get(at) {
+            self.places.insert(moved.slot, at);
+        }
+        self.keys -= part.entries.len();
+        self.items -= part.items;
+        if self.parts.len() < self.parts.capacity() / 4 && self.parts.capacity() > 64 {
+            self.parts.shrink_to(2 * self.parts.len());
+            self.places.shrink_to(2 * self.parts.len());
+        }
+        part
     }
 }
 

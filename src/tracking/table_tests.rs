@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
+use crate::slots::SLOTS;
 
 fn tracker(core: ExecutorId, index: u32, generation: u32) -> Tracker {
     Tracker { core, socket: SocketId { index, generation } }
@@ -50,6 +51,8 @@ enum Step {
     Remember(u8, Tracker),
     Take(u8),
     TakeAny(u64),
+    /// The slots from this one on go to another table and come back.
+    Move(u16),
     Clear,
 }
 
@@ -59,6 +62,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         20 => (0u8..40, tracker).prop_map(|(key, tracker)| Step::Remember(key, tracker)),
         3 => (0u8..40).prop_map(Step::Take),
         2 => any::<u64>().prop_map(Step::TakeAny),
+        1 => (0..SLOTS).prop_map(Step::Move),
         1 => Just(Step::Clear),
     ]
 }
@@ -68,7 +72,7 @@ proptest! {
     fn as_a_plain_map(steps in prop::collection::vec(any_step(), 0..400)) {
         let mut table = Table::default();
         let mut model: BTreeMap<Vec<u8>, BTreeMap<(ExecutorId, u32), u32>> = BTreeMap::new();
-        let name = |n: u8| format!("key:{n}").into_bytes();
+        let name = |n: u8| format!("{{{}}}{n}", n % 7).into_bytes();
         for step in steps {
             match step {
                 Step::Remember(key, tracker) => {
@@ -83,6 +87,13 @@ proptest! {
                     Some((key, readers)) => prop_assert_eq!(Some(listed(&readers)), model.remove(&key.to_vec())),
                     None => prop_assert!(model.is_empty()),
                 },
+                Step::Move(first) => {
+                    let mut other = Table::default();
+                    other.take_in(table.take_slots(&(first..SLOTS)));
+                    prop_assert_eq!(other.keys(), model.keys().filter(|key| slot_of(key) >= first).count());
+                    table.take_in(other.take_slots(&(0..SLOTS)));
+                    prop_assert_eq!((other.keys(), other.items()), (0, 0));
+                }
                 Step::Clear => {
                     table.clear();
                     model.clear();
@@ -94,6 +105,6 @@ proptest! {
         for (key, readers) in model {
             prop_assert_eq!(table.take(&key).as_ref().map(listed), Some(readers));
         }
-        prop_assert!(table.is_empty() && table.index.is_empty());
+        prop_assert!(table.is_empty() && table.parts.is_empty() && table.places.is_empty());
     }
 }

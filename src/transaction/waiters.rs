@@ -25,11 +25,11 @@ use crate::runtime::SocketId;
 #[cfg(test)]
 mod tests;
 
-/// A key of this core.
+/// A key of this core. Names are ordered by slot first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name {
-    pub db: usize,
     pub slot: u16,
+    pub db: usize,
     pub hash: u64,
 }
 

@@ -33,7 +33,9 @@ fn move_slots(server: &Server, seed: u64, over: &AtomicBool) -> usize {
         let mut ends: Vec<usize> = (1..workload::SHARDS).map(|_| rng.below(16385)).chain([0, 16384]).collect();
         ends.sort_unstable();
         let counts: Vec<String> = ends.windows(2).map(|pair| (pair[1] - pair[0]).to_string()).collect();
-        moves += usize::from(!conn.cmd(&format!("DEBUG CORE-SLOTS {}", counts.join(" "))).is_error());
+        let (slot, core) =
+            (common::slot_of(conn.cmd("RANDOMKEY").text_or_nil().as_bytes()), rng.below(workload::SHARDS));
+        moves += usize::from(!conn.cmd(&format!("DEBUG CORE-SLOTS {} PIN {slot} {core}", counts.join(" "))).is_error());
     }
     moves
 }

@@ -11,6 +11,10 @@ fn serves(conn: &mut Conn, shard: usize) -> bool {
     !line.starts_with("slots=0,keys=0,expires=0,connections=0,")
 }
 
+fn slot_map(conn: &mut Conn) -> String {
+    info_field(conn, "slot_map").expect("a field")
+}
+
 #[track_caller]
 fn wait_for_active(conn: &mut Conn, active: usize) {
     wait_until(&format!("{active} shards serve"), || {
@@ -42,19 +46,47 @@ fn cores_are_taken_into_service_and_out_of_it() {
 fn a_huge_slot_moves_only_on_demand() {
     let server = start(&["--shards-active", "2", "--shards-balance", "no"]);
     let mut conn = server.conn();
-    // Without expiring fields it would take over a million keys.
+    // Without expiring fields it would take most of a million keys.
     conn.argv(&[
         "EVAL",
         "for n = 1, 20000 do redis.call('HSETEX', '{a}' .. n, 'EX', 100000, 'FIELDS', 1, 'f', 'v') end",
         "1",
         "a",
     ]);
-    conn.ok("CONFIG SET shards-active 0 shards-balance yes");
+    conn.ok("CONFIG SET shards-active 4 shards-balance yes");
+    wait_for_active(&mut conn, 4);
+    assert!(slot_map(&mut conn).ends_with("-15494=3,15495=1,15496-16383=3"), "the others have moved around it");
+    conn.ok("CONFIG SET shards-active 0");
     wait_until("the move is put off", || server.log().contains("so many keys"));
-    assert!(info_field(&mut conn, "shard1").expect("a line").starts_with("slots=8192,"), "nothing moves in vain");
+    assert_eq!(slot_map(&mut conn), "0-8191=0,8192-16383=1", "the cores behind its own are given back");
     conn.ok("CONFIG SET shards 1");
     wait_for_active(&mut conn, 1);
     assert_eq!(conn.ok("DBSIZE").int(), 20000);
+}
+
+#[test]
+fn a_slot_with_slow_commands_gets_the_second_core_to_itself() {
+    let server = start(&["--shards", "2"]);
+    let (mut heavy, mut light) = (server.conn(), server.conn());
+    heavy.ok("SETRANGE a 20000000 x");
+    // Heat is sampled by command time, so the other slot must take some.
+    light.ok("SETRANGE b 1000000 x");
+    let mut work = || {
+        (0..10).for_each(|_| drop(heavy.ok("BITCOUNT a")));
+        light.ok("BITCOUNT b");
+    };
+    let mut observer = server.conn();
+    wait_until("the slot is isolated", || {
+        work();
+        slot_map(&mut observer) == "0-15494=0,15495=1,15496-16383=0"
+    });
+    let others: Vec<Conn> = (0..8).map(|_| server.conn()).collect();
+    wait_until("the other clients are on the first core", || {
+        work();
+        let line = info_field(&mut observer, "shard1").expect("a line");
+        line.contains(",connections=0,") || line.contains(",connections=1,")
+    });
+    drop(others);
 }
 
 #[test]

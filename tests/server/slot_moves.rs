@@ -1,6 +1,6 @@
 //! Slots change their core to and fro while clients work: nothing is lost, done twice or seen late.
 
-use crate::common::{Conn, Rng, Server, info_field, seed, wait_until};
+use crate::common::{Conn, Rng, Server, info_field, seed, slot_of, wait_until};
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
@@ -87,7 +87,8 @@ fn slots_move_under_load() {
             waiter.send(&["BLPOP", "list", "0"]).expect("sent");
             let counts = any_counts(&mut rng);
             let words: Vec<String> = counts.iter().map(usize::to_string).collect();
-            let told = mover.cmd(&format!("DEBUG CORE-SLOTS {}", words.join(" ")));
+            let pins = ["list", "count:0:0"].map(|key| format!("{} {}", slot_of(key.as_bytes()), rng.below(CORES)));
+            let told = mover.cmd(&format!("DEBUG CORE-SLOTS {} PIN {}", words.join(" "), pins[..round % 3].join(" ")));
             // A machine that is busy otherwise may not get done in time with what is under way.
             assert!(!told.is_error() || told.text().contains("BUSY"), "{told:?}");
             mover.cmd(&format!("RPUSH list {round}"));
@@ -110,6 +111,28 @@ fn slots_move_under_load() {
     assert!(moves > 0, "{info}");
 }
 
+/// A frame of a snapshot whose first and last slot are one core's may have another core's in between.
+#[test]
+fn a_snapshot_is_loaded_and_scanned_around_a_pinned_slot() {
+    let args = ["--shards", "2", "--enable-debug-command", "yes"];
+    let (primary, replica) = (Server::basalt(&args), Server::basalt(&args));
+    let (mut writer, mut reader) = (primary.conn(), replica.conn());
+    writer.ok("CONFIG SET repl-diskless-sync-delay 0");
+    writer.ok("DEBUG POPULATE 2000");
+    let slot = slot_of(b"key:1");
+    reader.ok(&format!("DEBUG CORE-SLOTS 16384 0 PIN {slot} 1"));
+    let map = format!("0-{}=0,{slot}=1,{}-16383=0", slot - 1, slot + 1);
+    assert_eq!(info_field(&mut reader, "slot_map"), Some(map));
+    reader.ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    wait_until("the replica follows", || info_field(&mut reader, "master_link_status").as_deref() == Some("up"));
+    assert_eq!(reader.ok("GET key:1").text(), "value:1");
+    assert_eq!(reader.ok("SCAN 0 COUNT 10000").items()[1].items().len(), 2000);
+    assert_eq!(scan(&mut reader).len(), 2000);
+    for wrong in ["PIN 1", "PIN 16384 0", "PIN 1 2"] {
+        assert!(reader.cmd(&format!("DEBUG CORE-SLOTS 16384 0 {wrong}")).text().contains("pairs"));
+    }
+}
+
 /// Slots move on a primary and on its replica, from the first synchronisation on.
 #[test]
 fn a_replica_stays_the_same_as_its_primary() {
@@ -120,7 +143,10 @@ fn a_replica_stays_the_same_as_its_primary() {
     let over = AtomicBool::new(false);
     scope(|scope| {
         let _over = Over(&over);
-        for (server, counts) in [(&primary, ["0 16384", "16000 384"]), (&replica, ["10 10 16364", "5000 5000 6384"])] {
+        for (server, counts) in [
+            (&primary, ["0 16384 PIN 700 0", "16000 384"]),
+            (&replica, ["10 10 16364 PIN 9000 0", "5000 5000 6384 PIN 77 2 9000 0"]),
+        ] {
             let (mut conn, over) = (server.conn(), &over);
             scope.spawn(move || {
                 while !over.load(Ordering::Relaxed) {

@@ -35,14 +35,12 @@ impl Reading {
         self.numbered("shard")
     }
 
-    /// Cores own consecutive ranges of slots.
     pub fn core_of(&self, slot: u16) -> String {
-        let mut end = 0.0;
-        let core = self.cores().position(|core| {
-            end += core.number("slots");
-            f64::from(slot) < end
-        });
-        shown(core, |core| core.to_string())
+        let owner = |run: &str| {
+            let (slots, core) = run.split_once('=')?;
+            (slot <= slots.rsplit('-').next()?.parse().ok()?).then(|| core.to_owned())
+        };
+        shown(self.text("slot_map").split(',').find_map(owner), |core| core)
     }
 
     /// Index and number of keys.

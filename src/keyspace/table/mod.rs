@@ -8,7 +8,7 @@
 //! - no segment that a snapshot has still to write is merged with one that it has not
 //! - no expiry is earlier than `next_due_ms`
 //!
-//! Whatever takes a position takes one of the shard's range, unless it says otherwise.
+//! Whatever takes a position takes one of the shard's range, unless it says otherwise. That reaches from its first slot to its last, over any gaps.
 
 pub mod transfer;
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::slots::{SLOTS, SlotMap, slot_of};
+use crate::slots::{Handover, SLOTS, SlotMap, slot_of};
 use proptest::prelude::*;
 use std::time::Instant;
 
@@ -75,7 +75,7 @@ fn owned(slots: &Range<u16>, name: &str, count: usize) -> Vec<String> {
 #[test]
 fn grows_and_returns_to_nothing() {
     for (shard, shards) in [(0, 1), (1, 2), (0, 3), (2, 3), (4, 7)] {
-        let slots = SlotMap::even(shards).slots_of(shard);
+        let slots = SlotMap::even(shards).range_of(shard);
         let hasher = Hasher::new(shard as u64);
         let mut table = Table::new(&slots);
         let keys = owned(&slots, "key", 40_000);
@@ -102,22 +102,23 @@ fn grows_and_returns_to_nothing() {
     }
 }
 
-/// What two neighbours do with the keys of their slots.
+/// What two cores do with the keys of their slots.
 #[derive(Clone, Debug)]
 enum Step {
     /// Keys from a number on come, or go.
     Add(usize, usize),
     Remove(usize, usize),
-    /// The second has the slots from this one on.
-    Move(u16),
+    /// The second has the slots from this one on, apart from the pinned ones.
+    Move(u16, Vec<(u16, usize)>),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let slot = prop_oneof![Just(0), Just(SLOTS), Just(slot_of(b"tag")), Just(slot_of(b"tag") + 1), 0..=SLOTS];
+    let pins = proptest::collection::vec((slot.clone().prop_map(|slot| slot.min(SLOTS - 1)), 0..2usize), 0..3);
     let step = prop_oneof![
         2 => (0..4000usize, 1..2000usize).prop_map(|(from, count)| Step::Add(from, count)),
         2 => (0..4000usize, 1..2000usize).prop_map(|(from, count)| Step::Remove(from, count)),
-        4 => slot.prop_map(Step::Move),
+        4 => (slot, pins).prop_map(|(slot, pins)| Step::Move(slot, pins)),
     ];
     proptest::collection::vec(step, 1..30)
 }
@@ -125,6 +126,27 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// Every third key is in one slot.
 fn name(n: usize) -> String {
     if n.is_multiple_of(3) { format!("{{tag}}{n}") } else { format!("key:{n}") }
+}
+
+/// Moves the keys of the cores 1 and 2 to where the next map has them, and checks both tables.
+fn move_slots(tables: &mut [Table; 2], hasher: &Hasher, map: &mut SlotMap, next: SlotMap) {
+    let slots = [1, 2].map(|core| (map.slots_of(core), next.slots_of(core)));
+    tables.iter_mut().zip(&slots).for_each(|(table, (old, new))| table.change_slots(old, &old.union(new)));
+    for giver in 0..2 {
+        for Handover { slots, to } in map.handovers(giver + 1, &next) {
+            let detached = tables[giver].detach(hasher, &slots);
+            tables[to - 1].attach(hasher, detached);
+        }
+    }
+    tables.iter_mut().zip(&slots).for_each(|(table, (old, new))| table.change_slots(&old.union(new), new));
+    tables.iter().for_each(|table| table.check(hasher));
+    *map = next;
+}
+
+/// Two cores share the slots of a range, between two others.
+fn map_of(slots: Range<u16>, border: u16) -> SlotMap {
+    SlotMap::with_counts(&[slots.start, border - slots.start, slots.end - border, SLOTS - slots.end])
+        .expect("all slots")
 }
 
 proptest! {
@@ -135,39 +157,32 @@ proptest! {
         let hasher = Hasher::new(7);
         let (from, to) = (ends.0, SLOTS - ends.1);
         let fits = |n: &usize| (from..to).contains(&slot_of(name(*n).as_bytes()));
-        let mut bound = (from + to) / 2;
-        let mut tables = [Table::new(&(from..bound)), Table::new(&(bound..to))];
+        let mut map = map_of(from..to, (from + to) / 2);
+        let mut tables = [1, 2].map(|core| Table::new(&map.range_of(core)));
         let mut present = std::collections::BTreeSet::new();
+        let owner = |map: &SlotMap, n: usize| map.core_of_key(name(n).as_bytes()) - 1;
         for step in steps.into_iter().chain([Step::Remove(0, 6000)]) {
-            let owner = |n: usize| usize::from(slot_of(name(n).as_bytes()) >= bound);
             match step {
                 Step::Add(first, count) => for n in (first..first + count).filter(fits) {
                     if present.insert(n) {
-                        fill(&mut tables[owner(n)], &hasher, name(n), (n % 5 == 0).then_some(n as u64));
+                        fill(&mut tables[owner(&map, n)], &hasher, name(n), (n % 5 == 0).then_some(n as u64));
                     }
                 },
                 Step::Remove(first, count) => for n in first..first + count {
                     if present.remove(&n) {
-                        empty(&mut tables[owner(n)], &hasher, name(n));
+                        empty(&mut tables[owner(&map, n)], &hasher, name(n));
                     }
                 },
-                Step::Move(slot) => {
-                    let next = slot.clamp(from, to);
-                    let (giver, slots) = if next < bound { (0, next..bound) } else { (1, bound..next) };
-                    let ranges = [from..next, next..to];
-                    tables[1 - giver].set_slots(&ranges[1 - giver]);
-                    let detached = tables[giver].detach(&hasher, &slots);
-                    tables[1 - giver].attach(&hasher, detached);
-                    tables[giver].set_slots(&ranges[giver]);
-                    bound = next;
+                Step::Move(slot, pins) => {
+                    let pins = pins.into_iter().map(|(slot, core)| (slot.clamp(from, to - 1), core + 1));
+                    move_slots(&mut tables, &hasher, &mut map, map_of(from..to, slot.clamp(from, to)).pinning(pins));
                 }
             }
             tables.iter().for_each(|table| table.check(&hasher));
             prop_assert_eq!(tables[0].len() + tables[1].len(), present.len());
             for n in &present {
                 let name = name(*n);
-                let owner = usize::from(slot_of(name.as_bytes()) >= bound);
-                prop_assert!(tables[owner].find(hasher.hash(name.as_bytes()), name.as_bytes()).is_some());
+                prop_assert!(tables[owner(&map, *n)].find(hasher.hash(name.as_bytes()), name.as_bytes()).is_some());
             }
         }
         prop_assert!(tables.iter().all(|table| table.segments() < 60 && table.directory.heap_bytes() < 80 << 10));
@@ -262,7 +277,7 @@ fn million_keys() {
         let map = SlotMap::even(shards);
         let keys: Vec<String> = (0..count).map(|n| format!("memtier-{n:012}")).collect();
         let before = (memory::used_bytes(), memory::resident_bytes().expect("statm"));
-        let mut tables: Vec<Table> = (0..shards).map(|shard| Table::new(&map.slots_of(shard))).collect();
+        let mut tables: Vec<Table> = (0..shards).map(|shard| Table::new(&map.range_of(shard))).collect();
         let (mut longest, start) = (0, Instant::now());
         for key in &keys {
             let hash = hasher.hash(key.as_bytes());
@@ -296,17 +311,21 @@ fn a_large_table_moves_by_whole_segments_in_either_direction() {
     let hasher = Hasher::new(7);
     let mut tables = [Table::new(&(0..SLOTS)), Table::new(&(SLOTS..SLOTS))];
     (0..100_000).for_each(|n| fill(&mut tables[0], &hasher, name(n), (n % 5 == 0).then_some(u64::MAX >> (1 + n % 60))));
-    let (segments, tagged, mut border) = (tables[0].segments(), slot_of(b"tag"), SLOTS);
-    for next in [SLOTS - 1, tagged + 1, tagged, 1, 0, tagged, tagged + 1, 77, SLOTS] {
-        let (giver, slots) = if next < border { (0, next..border) } else { (1, border..next) };
-        let ranges = [0..next, next..SLOTS];
-        assert!(tables[giver].transfers_of(&slots, usize::MAX) < segments + 300);
-        tables[1 - giver].set_slots(&ranges[1 - giver]);
-        let detached = tables[giver].detach(&hasher, &slots);
-        tables[1 - giver].attach(&hasher, detached);
-        tables[giver].set_slots(&ranges[giver]);
-        border = next;
-        tables.iter().for_each(|table| table.check(&hasher));
+    let (segments, tagged, mut map) = (tables[0].segments(), slot_of(b"tag"), map_of(0..SLOTS, SLOTS));
+    let exact = tables[0].transfers_of(&(tagged..tagged + 1), usize::MAX);
+    assert!((exact / 2..=2 * exact).contains(&tables[0].estimate_transfers(tagged)));
+    let ranges =
+        [SLOTS - 1, tagged + 1, tagged, 1, 0, tagged, tagged + 1, 77, SLOTS].map(|border| map_of(0..SLOTS, border));
+    // The slot leaves a gap, and stays while all around it go.
+    let pinned = [(SLOTS, 2), (SLOTS, 1), (1, 1), (1, 2), (SLOTS - 1, 2)];
+    let pinned = pinned.map(|(border, core)| map_of(0..SLOTS, border).pinning([(tagged, core)]));
+    for next in ranges.into_iter().chain(pinned) {
+        for (table, core) in tables.iter().zip(1..) {
+            let handovers = map.handovers(core, &next);
+            let transfers = handovers.iter().map(|handover| table.transfers_of(&handover.slots, usize::MAX));
+            assert!(transfers.sum::<usize>() < segments + 300);
+        }
+        move_slots(&mut tables, &hasher, &mut map, next);
         assert_eq!(tables[0].len() + tables[1].len(), 100_000);
         assert!(tables[0].segments() + tables[1].segments() < segments + 100);
     }

@@ -7,9 +7,9 @@ use std::ops::Range;
 
 use super::{EntryPlace, Table, positions};
 use crate::keyspace::entry::Entry;
-use crate::keyspace::hash::{Hasher, KeyHash};
+use crate::keyspace::hash::{Hasher, KeyHash, first_position};
 use crate::keyspace::segment::Segment;
-use crate::slots::slot_of;
+use crate::slots::{SLOT_BITS, SlotSet, slot_of};
 
 /// Keys between two tables.
 #[derive(Debug, Default)]
@@ -46,7 +46,13 @@ impl Table {
         count
     }
 
-    /// Takes the keys of these slots out. [`Table::set_slots`] frees the empty segments that this leaves.
+    /// Those of one slot that fills many segments, within a factor of two: hashes are even, so all of its segments are about as deep as the first.
+    pub fn estimate_transfers(&self, slot: u16) -> usize {
+        let depth = self.segment(self.directory.find(first_position(slot))).depth;
+        self.transfers_a_segment() << u32::from(depth).saturating_sub(SLOT_BITS).min(u32::BITS)
+    }
+
+    /// Takes the keys of these slots out. [`Table::change_slots`] frees the empty segments that this leaves.
     pub fn detach(&mut self, hasher: &Hasher, slots: &Range<u16>) -> Detached {
         let (first, last) = positions(slots);
         let mut detached = Detached::default();
@@ -91,7 +97,7 @@ impl Table {
         }
     }
 
-    /// Takes in keys of slots that this table has got with [`Table::set_slots`].
+    /// Takes in keys of slots that this table has got with [`Table::change_slots`].
     pub fn attach(&mut self, hasher: &Hasher, Detached { segments, field_expiries, mut entries }: Detached) {
         for (start, segment) in segments {
             match self.vacancy(hasher, start, start | segment.free_bits()) {
@@ -138,7 +144,14 @@ impl Table {
     }
 
     /// The shard has other slots from now on. Nothing is in those that go.
-    pub fn set_slots(&mut self, slots: &Range<u16>) {
+    pub fn change_slots(&mut self, old: &SlotSet, new: &SlotSet) {
+        self.set_range(&new.span());
+        if self.len > 0 {
+            old.difference(new).ranges().for_each(|gone| self.merge_within(&(*gone.start()..gone.end() + 1)));
+        }
+    }
+
+    fn set_range(&mut self, slots: &Range<u16>) {
         let (first, last) = positions(slots);
         let (from, to) = (self.directory.first().max(first), self.directory.last().min(last));
         debug_assert!(self.cut.is_none(), "a snapshot has still to write the table");
@@ -167,6 +180,16 @@ impl Table {
         }
         self.directory.finish_range_change();
         self.walk_at = 0;
+    }
+
+    /// Merges the segments of slots that have left a gap in the table's range.
+    fn merge_within(&mut self, slots: &Range<u16>) {
+        let (first, last) = positions(slots);
+        let mut at = self.enter(first);
+        while let Some(position) = at.filter(|position| *position <= last) {
+            self.merge_around(position);
+            at = self.behind(self.segment_at(position).1);
+        }
     }
 
     /// Puts an empty segment beside a border between two segments, as large as that allows. Where it ends on the other side.

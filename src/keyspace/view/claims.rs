@@ -20,7 +20,7 @@ impl KeyView<'_> {
     pub(super) fn home_of(&self, hash: KeyHash) -> Home {
         if self.space.is_stray(self.db, hash) {
             Home::Strays
-        } else if self.space.slots.contains(&hash.slot) {
+        } else if self.space.slots.contains(hash.slot) {
             Home::Here
         } else if self.borrowed.as_ref().is_some_and(|borrowed| borrowed.claims.has(self.db, hash)) {
             Home::Borrowed

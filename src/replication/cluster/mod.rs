@@ -159,7 +159,7 @@ impl ClusterSide {
     pub(super) fn announce_cores(&mut self, config: &Config, slots: &SlotMap) {
         if config.core_endpoints {
             let endpoint =
-                |core| Some(CoreEndpoint { port: config.core_port(core as u32)?, slots: slots.slots_of(core) });
+                |core| Some(CoreEndpoint { port: config.core_port(core as u32)?, slots: slots.range_of(core) });
             self.tell(Event::Cores((0..slots.cores()).filter_map(endpoint).collect()));
         }
     }

@@ -325,8 +325,8 @@ impl Loader {
         if slots.is_empty() || *slots.end() >= slots::SLOTS {
             return Err(Error { offset, reason: Reason::FrameMagic }.into());
         }
-        let shard = self.slots.core_of(*slots.start());
-        if shard == self.slots.core_of(*slots.end()) {
+        let (shard, end) = self.slots.run_from(*slots.start());
+        if *slots.end() < end {
             self.summary.keys = self.summary.keys.saturating_add(frame.records());
             self.in_flight += frame.len();
             self.ready.push_back((shard, Parcel::Frame(Box::new(frame))));

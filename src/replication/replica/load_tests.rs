@@ -105,7 +105,7 @@ fn frames_travel_whole_or_are_opened() {
     // One with keys of one shard, one with keys of all.
     let of_first: Vec<usize> = (0..1000).filter(|n| SlotMap::even(SHARDS).core_of_key(&key(*n)) == 0).collect();
     let rest: Vec<usize> = (0..1000).filter(|n| !of_first.contains(n)).collect();
-    let last_of_first = SlotMap::even(SHARDS).slots_of(0).end - 1;
+    let last_of_first = SlotMap::even(SHARDS).range_of(0).end - 1;
     for (keys, slots) in [(&of_first, 0..=last_of_first), (&rest, 0..=slots::SLOTS - 1)] {
         let run = records(keys.iter().copied());
         let contents = Contents { db: 3, slots, records: keys.len() as u64 };

@@ -374,7 +374,7 @@ impl Node {
         }
         let data = match source.format {
             SnapshotFormat::Frames if records > 0 => {
-                let of = SlotMap::even(self.data.len()).slots_of(shard);
+                let of = SlotMap::even(self.data.len()).range_of(shard);
                 FrameEncoder::new().encode(&Contents { db, slots: of.start..=of.end - 1, records }, &run)
             }
             SnapshotFormat::Frames | SnapshotFormat::Rdb => run,

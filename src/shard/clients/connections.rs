@@ -97,8 +97,8 @@ impl Shard {
     /// The active shard with the fewest clients; this one if it is among them.
     fn emptiest(&self) -> usize {
         let count = |shard: usize| self.shared.clients[shard].0.load(Ordering::Relaxed);
-        let active = self.shared.active_shards();
-        (0..active).min_by_key(|shard| (count(*shard), *shard != self.id)).unwrap_or(self.id)
+        let (active, avoided) = (self.shared.active_shards(), self.shared.avoided.load(Ordering::Relaxed));
+        (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != self.id)).unwrap_or(self.id)
     }
 
     /// Begins to serve a connection that was counted here already.

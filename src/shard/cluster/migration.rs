@@ -181,7 +181,7 @@ impl Shard {
     fn read_part(&mut self, io: &mut ShardIo, wanted: Wanted) -> Option<Box<Part>> {
         self.close_log(io);
         let (keyspace, number) = (&self.data.keyspace, self.shared.sequencer.next());
-        keyspace.slots().contains(&wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
+        keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
     }
 
     /// Runs imported commands, or gives them back while writers have to wait.
@@ -261,7 +261,7 @@ impl Shard {
             return Some(key);
         }
         let (keyspace, importing) = (&self.data.keyspace, &self.data.importing);
-        let visible: SlotSet = keyspace.slots().filter(|slot| !importing.contains(*slot)).collect();
+        let visible: SlotSet = keyspace.slots().iter().filter(|slot| !importing.contains(*slot)).collect();
         let start = visible.iter().nth(crate::base::random::random_u64() as usize % visible.len().max(1))?;
         let behind = visible
             .ranges()

@@ -95,7 +95,7 @@ fn every_form_of_a_string_is_what_it_was() {
 
 #[test]
 fn what_does_not_belong_here_is_refused() {
-    let slots = SlotMap::even(2).slots_of(0);
+    let slots = SlotMap::even(2).range_of(0);
     let space = Keyspace::new(slots.clone(), 2, 7);
     let policy = Policy::default();
     let keys = (0..).map(|n: u32| n.to_string().into_bytes());

@@ -166,7 +166,7 @@ impl Data {
 
     /// The keyspace that has the keys of a slot, as far as they are at hand.
     pub fn keyspace_with(&mut self, slot: u16) -> &mut Keyspace {
-        if self.keyspace.slots().contains(&slot) { &mut self.keyspace } else { self.borrowed() }
+        if self.keyspace.slots().contains(slot) { &mut self.keyspace } else { self.borrowed() }
     }
 
     /// The notes of what was done to borrowed keys, if there are any.

@@ -7,10 +7,8 @@
 //! - a key goes only at the time that it had after a client's write: what the primary has given another time since is the primary's to remove
 //! - there are none on a primary, and none of a data set that has been replaced, or emptied
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-
-use hashbrown::HashMap;
 
 use crate::resp::Args;
 use crate::shard::call::Call;
@@ -25,7 +23,7 @@ pub type MovedExpiries = Vec<(Name, u64)>;
 
 #[derive(Default)]
 pub struct OwnExpiries {
-    times: HashMap<Name, u64>,
+    times: BTreeMap<Name, u64>,
     by_time: BTreeSet<(u64, Name)>,
     /// What owners are yet to be told of their keys.
     untold: Vec<(Name, Option<u64>)>,
@@ -56,12 +54,16 @@ impl OwnExpiries {
         }
     }
 
-    /// Takes out the keys in these slots.
+    /// The keys in these slots, with their times.
+    pub fn in_slots(&self, slots: &Range<u16>) -> impl Iterator<Item = (Name, u64)> {
+        let first = |slot| Name { slot, db: 0, hash: 0 };
+        self.times.range(first(slots.start)..first(slots.end)).map(|(name, at_ms)| (*name, *at_ms))
+    }
+
+    /// Takes them out.
     pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedExpiries {
-        let taken: MovedExpiries = self.times.extract_if(|name, _| slots.contains(&name.slot)).collect();
-        for (name, at_ms) in &taken {
-            self.by_time.remove(&(*at_ms, *name));
-        }
+        let taken: MovedExpiries = self.in_slots(slots).collect();
+        taken.iter().for_each(|(name, _)| self.note(*name, None));
         taken
     }
 

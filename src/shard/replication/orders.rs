@@ -113,7 +113,8 @@ impl Shard {
                 self.publish_now(io, Kind::Channel, channel.as_bytes(), message.as_bytes());
             }
             Order::FindUsedSlots => {
-                let used = self.data.keyspace.slots().filter(|slot| self.data.keyspace.has_keys_in(*slot)).collect();
+                let used =
+                    self.data.keyspace.slots().iter().filter(|slot| self.data.keyspace.has_keys_in(*slot)).collect();
                 self.tell_replication(io, Control::Cluster(ClusterControl::UsedSlots(used)));
             }
             Order::Migration(order) => self.on_migration_order(order),

@@ -175,7 +175,7 @@ impl Shard {
             id: self.shared.node_ids[shard].clone(),
             // Start-up has refused a base that leaves no port.
             port: self.config.core_port(shard as u32).unwrap_or(0),
-            slots: self.slots.slots_of(shard),
+            slots: self.slots.range_of(shard),
         });
         ClusterView::of_cores(host, nodes.collect(), self.id, 0)
     }

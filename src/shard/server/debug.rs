@@ -13,7 +13,7 @@ use crate::commands::options::{STRING_TOO_LONG, int};
 use crate::keyspace::ExpiryMode;
 use crate::keyspace::{Expiry, NewStr, Next};
 use crate::observe::digest::{self, Digest};
-use crate::resp::{Out, Proto};
+use crate::resp::{Args, Out, Proto};
 use crate::shard::Shard;
 use crate::shard::control::{ClusterControl, Control};
 use crate::shard::fanout::{Call, SHUTTING_DOWN, ask, ask_replication, written};
@@ -70,7 +70,7 @@ const HELP: &[&str] = &[
     "    Also close the link on which a packet is dropped.",
     "CLUSTERLINK KILL <to|from|all> <node-id>",
     "    Close the bus links with a node.",
-    "CORE-SLOTS [<count of the first core> <of the second> ...]",
+    "CORE-SLOTS [<count of the first core> <of the second> ... [PIN <slot> <core> ...]]",
     "    How many slots each core has; with counts, moves them.",
     "DIGEST",
     "    A 40 hex digit signature of all data, comparable between servers.",
@@ -161,7 +161,17 @@ async fn object(call: &Call) -> Result<Out, Error> {
     })
 }
 
-/// Slots are in the order of the cores, so their numbers say all.
+/// The map that the arguments of DEBUG CORE-SLOTS describe.
+fn wanted_map(args: &Args<'_>, cores: usize) -> Result<SlotMap, Error> {
+    let below = |at: usize, end: usize| u16::try_from(int(args.opt(at)?).ok()?).ok().filter(|n| usize::from(*n) < end);
+    let pins_at = (2..args.len()).find(|at| args.is(*at, "pin")).unwrap_or(args.len());
+    let counts: Option<Vec<u16>> = (2..pins_at).map(|at| below(at, usize::MAX)).collect();
+    let map = counts.filter(|counts| counts.len() == cores).and_then(|counts| SlotMap::with_counts(&counts));
+    let pin = |at: usize| Some((below(at, slots::SLOTS.into())?, below(at + 1, cores)?.into()));
+    let pins: Option<Vec<_>> = (pins_at + 1..args.len()).step_by(2).map(pin).collect();
+    Ok(map.ok_or(NOT_ALL_SLOTS)?.pinning(pins.ok_or(Error::text("ERR PIN takes pairs of a slot and a core"))?))
+}
+
 async fn core_slots(call: &Call) -> Result<Out, Error> {
     let args = call.args();
     if args.len() > 2 {
@@ -169,9 +179,10 @@ async fn core_slots(call: &Call) -> Result<Out, Error> {
             // It would wait for its own locks.
             return Err(Error::text("ERR slots cannot move in a transaction"));
         }
-        let counts = args.iter_from(2).map(|count| u16::try_from(int(count)?).map_err(|_| NOT_ALL_SLOTS));
-        let target = SlotMap::with_counts(&counts.collect::<Result<Vec<u16>, Error>>()?);
-        let target = target.filter(|target| target.cores() == call.shards()).ok_or(NOT_ALL_SLOTS)?;
+        let target = wanted_map(&args, call.shards())?;
+        if args.len() > 2 + call.shards() && call.here(|shard, _| shard.config.core_endpoints) {
+            return Err(Error::text("ERR a core with an endpoint has one range of slots, so none can be pinned"));
+        }
         move_slots(&call.core, &target, Need::Required).await?;
     }
     let counts = call.here(|shard, _| shard.slot_counts());
@@ -321,12 +332,12 @@ async fn set_active_expire(call: &Call) -> Result<Out, Error> {
 impl Shard {
     /// Creates those of the keys that belong here and are not there yet.
     fn populate(&mut self, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
-        let slots = self.data.keyspace.slots();
+        let slots = self.data.keyspace.slots().clone();
         let mut view = self.data.view(database, self.now_ms, false);
         for number in numbers {
             let digits = number.to_string();
             let key = [prefix, b":", digits.as_bytes()].concat();
-            if slots.contains(&slots::slot_of(&key)) && !view.exists(&key) {
+            if slots.contains(slots::slot_of(&key)) && !view.exists(&key) {
                 let mut value = format!("value:{digits}").into_bytes();
                 if size > 0 {
                     value.resize(size, 0);

@@ -13,7 +13,7 @@ use crate::resp::{Args, Out, Writer};
 use crate::shard::control::Control;
 use crate::shard::fanout::{Call, written};
 use crate::shard::{Shard, ShardIo};
-use crate::slots::{SLOTS, slot_of};
+use crate::slots::SLOTS;
 use crate::transaction::locks::{Claims, Mode};
 use crate::types::glob;
 use crate::types::numbers::parse_u64;
@@ -228,7 +228,7 @@ pub async fn scan(call: Rc<Call>) -> Result<Out, Error> {
 
 /// One page of the slots below `end`, and the position behind it; `None` behind the last slot there is.
 ///
-/// Cores have their parts of the cursors one behind the other. A core that has come to its end before COUNT is reached is followed by the next one, so
+/// A core that has come to the end of a run of its slots before COUNT is reached is followed by the owner of the next one, so
 /// that a small data set comes in one page, as clients expect who look at the first one only.
 pub async fn scan_range(
     call: &Call,
@@ -240,18 +240,17 @@ pub async fn scan_range(
     let mut left = options.count;
     let mut found = Vec::new();
     while left > 0 {
-        let owner = slots.core_of(slot_at(cursor));
+        let (owner, behind) = slots.run_from(slot_at(cursor));
         let options = options.clone();
-        let work = move |shard: &mut Shard, _: &mut ShardIo| shard.scan(database, cursor, left, &options);
+        let work =
+            move |shard: &mut Shard, _: &mut ShardIo| shard.scan(database, cursor, behind.min(end), left, &options);
         // Not while keys of that core are on their way: those would be missed.
         let page = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
-        found.extend(page.keys.into_iter().filter(|key| end == SLOTS || slot_of(key) < end));
-        // Cores without slots are passed over.
-        let behind = slots.slots_of(owner).end;
+        found.extend(page.keys);
         (cursor, left) = match page.next {
-            Next::At(at) if slot_at(at) < end => (at, 0),
+            Next::At(at) => (at, 0),
             Next::End if behind < end => (first_position(behind), left.saturating_sub(page.passed)),
-            Next::At(_) | Next::End => return Ok(((end < SLOTS).then(|| first_position(end)), found)),
+            Next::End => return Ok(((end < SLOTS).then(|| first_position(end)), found)),
         };
     }
     Ok((Some(cursor), found))
@@ -268,9 +267,9 @@ pub fn write_page(call: &Call, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Er
 }
 
 impl Shard {
-    fn scan(&mut self, database: usize, cursor: u64, count: usize, options: &ScanOptions) -> Page {
+    fn scan(&mut self, database: usize, cursor: u64, end: u16, count: usize, options: &ScanOptions) -> Page {
         let (mut keys, mut due, mut passed) = (Vec::new(), Vec::new(), 0);
-        let next = self.data.keyspace.scan(database, cursor, count, self.now_ms, |met| {
+        let next = self.data.keyspace.scan_below(database, cursor, end, count, self.now_ms, |met| {
             passed += 1;
             if options.wants(&met) && !self.data.importing.hides(met.key) {
                 if met.is_due { &mut due } else { &mut keys }.push(met.key.to_vec());

@@ -248,7 +248,7 @@ impl World {
         });
     }
 
-    /// Gives the cores slots by lot, often all to one of them, through a core whose client asks for it.
+    /// Gives the cores slots by lot, often all to one of them and some that have keys pinned, through a core whose client asks for it.
     pub fn move_slots(&self, dice: &mut Dice) {
         let mut ends: Vec<u16> =
             (1..self.cores.len()).map(|_| [0, SLOTS, dice.below(SLOTS.into()) as u16][dice.below(3)]).collect();
@@ -256,7 +256,9 @@ impl World {
         let starts = [0].into_iter().chain(ends.iter().copied());
         let counts: Vec<u16> =
             starts.zip(ends.iter().copied().chain([SLOTS])).map(|(start, end)| end - start).collect();
-        let target = SlotMap::with_counts(&counts).expect("all slots");
+        let used = self.data().into_keys().map(|(_, key)| crate::slots::slot_of(key.as_bytes()));
+        let pins = used.filter_map(|slot| (dice.below(4) == 0).then(|| (slot, dice.below(self.cores.len()))));
+        let target = SlotMap::with_counts(&counts).expect("all slots").pinning(pins.take(2));
         let core = self.cores[self.any_core(dice)].clone();
         core.clone().tasks.spawn(async move { drop(move_slots(&core, &target, Need::Required).await) });
     }
