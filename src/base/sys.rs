@@ -106,6 +106,30 @@ pub fn avoid_huge_pages(addresses: Range<usize>) {
     unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), libc::MADV_NOHUGEPAGE) };
 }
 
+/// While it exists, page faults of this process get no transparent huge page. Finding and clearing one can take 10 ms, on a virtual machine or with
+/// fragmented memory. There must be only one at a time.
+pub struct SmallPages(());
+
+impl SmallPages {
+    /// `None` if huge pages are off already, or a sandbox forbids the change.
+    pub fn begin() -> Option<SmallPages> {
+        (SmallPages::control(libc::PR_GET_THP_DISABLE, 0) == 0 && SmallPages::control(libc::PR_SET_THP_DISABLE, 1) == 0)
+            .then(|| SmallPages(()))
+    }
+
+    fn control(option: libc::c_int, value: libc::c_ulong) -> libc::c_int {
+        const UNUSED: libc::c_ulong = 0;
+        // SAFETY: both options take numbers only, and change no memory.
+        unsafe { libc::prctl(option, value, UNUSED, UNUSED, UNUSED) }
+    }
+}
+
+impl Drop for SmallPages {
+    fn drop(&mut self) {
+        SmallPages::control(libc::PR_SET_THP_DISABLE, 0);
+    }
+}
+
 /// The process in which [`fork`] has returned.
 pub enum Forked {
     Parent,

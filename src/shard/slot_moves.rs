@@ -24,6 +24,7 @@ use super::control::Control;
 use super::data::own_expiries::MovedExpiries;
 use super::fanout::{ask, ask_replication, ask_task, on_all};
 use super::{Notice, Shard, ShardIo};
+use crate::base::sys::SmallPages;
 use crate::commands::Error;
 use crate::keyspace::Moving;
 use crate::runtime::{Core, ExecutorId};
@@ -124,6 +125,8 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     if flag(true) {
         return Err(MOVING);
     }
+    // A move makes small allocations of many sizes on cores that may have had none. Each could fault in a huge page while all clients wait.
+    let small_pages = SmallPages::begin();
     let started = Instant::now();
     let (mut steps, mut outcome) = (0, Ok(()));
     while outcome.is_ok()
@@ -134,6 +137,7 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
         steps += usize::from(outcome.is_ok());
         core.tasks.sleep(step_began.elapsed()).await;
     }
+    drop(small_pages);
     flag(false);
     if steps > 0 {
         let slots = core.with(|shard, _| shard.slots.clone());
@@ -274,23 +278,27 @@ impl Shard {
 
     /// By how many slots the borders can move towards `target` while this core stays within [`TRANSFERS_A_STEP`]; at least by one.
     fn longest_step(&self, target: &SlotMap) -> u16 {
-        let transfers = |Handover { slots, .. }: &Handover| {
+        let of_handover = |Handover { slots, .. }: &Handover| {
             let expiries = self.data.own_expiries.in_slots(slots).take(TRANSFERS_A_STEP + 1).count();
-            self.data.keyspace.transfers_of(slots, TRANSFERS_A_STEP) + expiries
+            let tracked = self.caching.table.keys().min(slots.len());
+            self.data.keyspace.transfers_of(slots, TRANSFERS_A_STEP) + expiries + tracked
         };
-        let fits = |slots: u16| {
-            let handovers = self.slots.handovers(self.id, &self.slots.towards(target, slots));
-            handovers.iter().map(transfers).sum::<usize>() <= TRANSFERS_A_STEP
+        let of_step = |slots: u16| -> usize {
+            self.slots.handovers(self.id, &self.slots.towards(target, slots)).iter().map(of_handover).sum()
         };
-        if fits(SLOTS) {
-            return SLOTS;
+        // Counting costs a fifth of what moving does, so it begins with a step that fits if keys are spread evenly.
+        let even = TRANSFERS_A_STEP * 3 / 4 * self.data.keyspace.slots().len() / self.transfers().max(1);
+        let mut slots = even.clamp(1, SLOTS.into()) as u16;
+        let mut transfers = of_step(slots);
+        while transfers <= TRANSFERS_A_STEP / 2 && slots < SLOTS {
+            slots *= 2;
+            transfers = of_step(slots);
         }
-        let (mut longest, mut too_long) = (1u16, SLOTS);
-        while too_long - longest > 1 {
-            let middle = longest.midpoint(too_long);
-            if fits(middle) { longest = middle } else { too_long = middle }
+        while transfers > TRANSFERS_A_STEP && slots > 1 {
+            slots /= 2;
+            transfers = of_step(slots);
         }
-        longest
+        slots
     }
 
     fn enter_phase(&mut self, phase: Phase) {
