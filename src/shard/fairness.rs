@@ -7,11 +7,12 @@
 //! - heavy clients delay a light one's command by about one slice on each core that it passes; a command, block or script is never interrupted,
 //!   nor is the last turn of a broken connection
 //! - heavy work that waits has a slice at least every second tick, and a fifth to a half of a saturated core
+//! - while many heavy clients wait, their replies leave once in [`LONG_SLICE_NS`], however short the slices are
 //! - a client is in the run queue exactly while it has [`PauseReason::SLICE`]
 
 use std::collections::VecDeque;
 
-use super::limits::{HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS};
+use super::limits::{GATHER_HEAVY_CLIENTS, HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS};
 use super::{Shard, ShardIo};
 use crate::base::clock;
 use crate::runtime::SocketId;
@@ -36,6 +37,9 @@ pub struct Fairness {
     has_skipped: bool,
     /// Alternates, so that neither kind of heavy work starves the other.
     batches_first: bool,
+    /// When the replies to heavy clients last left, in clock ticks, and whether they stay in this tick.
+    replied_at: u64,
+    gathers_replies: bool,
 }
 
 impl Fairness {
@@ -45,6 +49,7 @@ impl Fairness {
         if std::mem::take(&mut self.has_served_light) {
             self.light_seen_ms = now_ms;
         }
+        self.gathers_replies = false;
         self.slice_ns = if self.has_light_clients(now_ms) { SLICE_NS } else { LONG_SLICE_NS };
     }
 
@@ -71,6 +76,13 @@ impl Fairness {
         self.run_queue.front() == Some(&socket)
     }
 
+    /// Whether this client's replies wait for those to other heavy ones. A peer that serves several connections would otherwise be woken for each,
+    /// which costs the sender a fifth of a slice.
+    #[inline]
+    pub fn gathers_replies(&self, client: &Client) -> bool {
+        self.gathers_replies && client.is_heavy()
+    }
+
     /// Makes a client wait for a slice. One whose turn it is keeps its place.
     pub fn enqueue(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::SLICE);
@@ -83,6 +95,9 @@ impl Fairness {
     pub fn dequeue(&mut self, client: &mut Client) {
         if client.paused_by.has(PauseReason::SLICE) {
             client.paused_by.remove(PauseReason::SLICE);
+            if self.is_next(client.socket) {
+                self.turn_ns = 0;
+            }
             self.run_queue.retain(|socket| *socket != client.socket);
         }
     }
@@ -126,16 +141,23 @@ impl Shard {
             let waiting = (fairness.run_queue.len() + self.batches.held_back_len()) as u64;
             let waited_ns = fairness.waiting_since.map_or(0, |since| self.metrics.nanoseconds_since(since));
             let share_ns = waited_ns / HEAVY_FOR_EQUAL_TIME * waiting.min(HEAVY_FOR_EQUAL_TIME);
-            fairness.slice_ns = fairness.slice_ns.max(share_ns);
+            let slice_ns = fairness.slice_ns.max(share_ns);
+            fairness.slice_ns = slice_ns;
             fairness.batches_first ^= true;
             if fairness.batches_first {
                 self.run_heavy_batches(io);
             }
             self.run_queued_clients(io);
             self.run_heavy_batches(io);
-            self.metrics.stats.counters.heavy_slices += 1;
+            self.metrics.stats.counters.heavy_slices += u64::from(self.fairness.slice_ns < slice_ns);
             let is_cut_short = !self.has_slice_left() && self.has_heavy_work();
             self.fairness.waiting_since = is_cut_short.then(clock::ticks);
+        }
+        let fairness = &mut self.fairness;
+        fairness.gathers_replies = fairness.run_queue.len() >= GATHER_HEAVY_CLIENTS
+            && self.metrics.nanoseconds_since(fairness.replied_at) < LONG_SLICE_NS;
+        if !fairness.gathers_replies {
+            fairness.replied_at = clock::ticks();
         }
     }
 

@@ -16,9 +16,11 @@ pub const SLICE_NS: u64 = 50_000;
 /// The same on a core that has served no light client for [`LIGHT_CLIENTS_SEEN_MS`]: fewer ticks cost less.
 pub const LONG_SLICE_NS: u64 = 500_000;
 pub const LIGHT_CLIENTS_SEEN_MS: u64 = 100;
+/// From so many heavy clients in the run queue on, replies to them are sent together. Fewer would leave the core idle while all prepare their next requests.
+pub const GATHER_HEAVY_CLIENTS: usize = 4;
 /// Slices that one heavy client has in a row, before it goes to the end of the run queue.
 pub const HEAVY_TURN_NS: u64 = 1_000_000;
-/// Batches from other cores that wait for a slice; those of clients that are gone have no other bound. Beyond, one runs for each that comes.
+/// Batches from other cores that are held back; those of clients that are gone have no other bound. Beyond, one runs for each that comes.
 pub const HEAVY_BATCHES_WAITING: usize = 1024;
 
 /// Commands in one batch to another core; a fuller one leaves before the end of the tick.

@@ -437,7 +437,7 @@ impl Shard {
         }
         // Behind the look at the limits: what may be cut short must not be sent.
         let has_output = !client.output.ready.is_empty() || client.output.unsaved.is_some();
-        if has_output && self.awaits_rest_of_pipeline(client) {
+        if has_output && (self.awaits_rest_of_pipeline(client) || self.fairness.gathers_replies(client)) {
             self.clients.touch(client);
             io.look_again();
         } else if has_output

@@ -7,8 +7,7 @@ use super::shards::key;
 use super::world::{Peer, World};
 use crate::base::clock;
 use crate::runtime::Event;
-use crate::shard::limits::HEAVY_BATCHES_WAITING;
-use crate::shard::limits::SLICE_NS;
+use crate::shard::limits::{HEAVY_BATCHES_WAITING, LONG_SLICE_NS, OUTPUT_A_TURN_BYTES, SLICE_NS};
 use crate::types::dice::Dice;
 
 const COMMANDS_A_SLICE: u64 = 10;
@@ -55,6 +54,28 @@ fn a_light_client_overtakes_heavy_ones_and_does_not_starve_them() {
         world.settle();
         assert_eq!(heavy.map(|client| numbers(&world.replies(client)).len()), [300; 3]);
     }
+}
+
+#[test]
+fn replies_to_many_heavy_clients_leave_together_and_those_to_a_light_one_at_once() {
+    let mut world = World::new(1);
+    let (heavy, light) = ([(); 40].map(|()| heavy_client(&mut world)), world.connect(0));
+    world.send(light, "PING");
+    world.settle();
+    world.replies(light);
+    heavy.iter().for_each(|client| world.send(*client, &"INCR counter\n".repeat(8)));
+    let mut answered_by_tick = Vec::new();
+    while answered_by_tick.iter().sum::<usize>() < 8 * heavy.len() {
+        assert!(answered_by_tick.len() < 400, "held back: {answered_by_tick:?}");
+        world.send(light, "PING");
+        tick_all(&mut world);
+        assert!(world.answer(light).is_some());
+        let replies = heavy.iter().filter_map(|client| world.answer(*client));
+        answered_by_tick.push(replies.map(|replies| numbers(&replies).len()).sum());
+    }
+    let gaps: Vec<usize> = answered_by_tick.split(|answered| *answered > 0).map(<[_]>::len).collect();
+    assert!(gaps.len() < heavy.len() / 2, "{answered_by_tick:?}");
+    assert!(gaps.iter().all(|gap| *gap as u64 <= 2 * LONG_SLICE_NS / SLICE_NS), "{answered_by_tick:?}");
 }
 
 #[test]
@@ -136,16 +157,22 @@ fn the_query_buffer_limit_spares_commands_that_wait_for_a_slice() {
 
 #[test]
 fn too_many_heavy_batches_do_not_wait_for_slices() {
-    let mut world = World::new(2);
-    let client = heavy_client(&mut world);
-    let mut most = 0;
-    for sent in 1..=2 * HEAVY_BATCHES_WAITING {
-        world.send(client, &format!("INCR {}", key(1, "counter")));
-        world.tick(0, || usize::MAX);
-        if sent % 200 == 0 {
-            world.tick(1, || usize::MAX);
-            most = most.max(world.with(1, |shard, _| shard.batches.held_back_len()));
+    // With three large replies the first batch is split, and the rest of it paces the queue.
+    for large_replies in [0, 3] {
+        let (mut world, large) = (World::new(2), key(1, "large"));
+        let client = heavy_client(&mut world);
+        world.send(client, &format!("SETRANGE {large} {OUTPUT_A_TURN_BYTES} x"));
+        world.settle();
+        world.send(client, &format!("GET {large}\n").repeat(large_replies));
+        let mut most = 0;
+        for sent in 1..=2 * HEAVY_BATCHES_WAITING {
+            world.send(client, &format!("INCR {}", key(1, "counter")));
+            world.tick(0, || usize::MAX);
+            if sent % 200 == 0 {
+                world.tick(1, || usize::MAX);
+                most = most.max(world.with(1, |shard, _| shard.batches.held_back_len()));
+            }
         }
+        assert!((HEAVY_BATCHES_WAITING / 2..=HEAVY_BATCHES_WAITING).contains(&most), "{most}");
     }
-    assert!((HEAVY_BATCHES_WAITING / 2..=HEAVY_BATCHES_WAITING).contains(&most), "{most}");
 }
