@@ -21,8 +21,10 @@ const EVEN_SHARE: f64 = 0.05;
 const RELIEF: f64 = 1.3;
 /// A core for a hot slot, and one for all others.
 pub const ISOLATING_CORES: usize = 2;
-/// The share of a core's time from which one slot's commands delay those of the others, and for how long after that it counts as doing so.
-const DISTURBING: f64 = 0.5;
+/// Commands from this duration on delay others in spite of time slices, which never interrupt one. Each of them is a sample of its own.
+const SLOW_MICROS: u32 = 200;
+/// The share of a core's time from which the slow commands of one slot disturb, and for how long after that it counts as doing so.
+const DISTURBING: f64 = 0.2;
 const DISTURBING_MS: u64 = 10_000;
 
 #[derive(Default)]
@@ -69,10 +71,8 @@ impl Heat {
             let [older, newer] = [&self.older, &self.newer].map(|profile| profile.hot_slots(ISOLATING_CORES).pop());
             self.hottest = newer.filter(|_| older == newer);
         }
-        let is_hot = |(slot, _): &&(u16, u32)| Some(*slot) == self.hottest;
-        let hot_ms = sample.heat.iter().filter(is_hot).map(|(_, micros)| f64::from(*micros)).sum::<f64>() / 1000.0;
-        if hot_ms >= DISTURBING * sample.elapsed_ms as f64 && !sample.heat.iter().all(|heat| is_hot(&heat)) {
-            self.disturbing = self.hottest.map(|slot| (slot, sample.now_ms + DISTURBING_MS));
+        if let Some(slot) = self.hottest.filter(|slot| disturbs(*slot, sample)) {
+            self.disturbing = Some((slot, sample.now_ms + DISTURBING_MS));
         }
     }
 
@@ -124,6 +124,18 @@ impl Heat {
         };
         (is_better(&self.newer) && is_better(&self.older)).then_some(plan)
     }
+}
+
+/// Whether other commands have met many slow ones of this slot.
+fn disturbs(slot: u16, sample: &Sample) -> bool {
+    let seconds = sample.elapsed_ms as f64 / 1000.0;
+    let slow = || sample.heat.iter().filter(|(sampled, micros)| *sampled == slot && *micros >= SLOW_MICROS);
+    // A quick command looks slow if its thread was preempted.
+    let share = slow().map(|(_, micros)| f64::from(*micros) / 1e6).sum::<f64>() / seconds - sample.total.waited;
+    // Few quick commands are seldom sampled, but they are counted, if not over exactly the same time.
+    let has_others = sample.heat.iter().any(|(sampled, _)| *sampled != slot)
+        || sample.total.commands * seconds > 1.1 * slow().count() as f64 + 0.5;
+    share >= DISTURBING && has_others
 }
 
 /// The sampled slots in ascending order, each with the microseconds up to and including it.

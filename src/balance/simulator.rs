@@ -376,6 +376,20 @@ fn a_slot_that_delays_others_is_isolated_although_no_more_is_served() {
 }
 
 #[test]
+fn only_slow_commands_disturb_and_one_unsampled_client_is_enough() {
+    let isolates = |count, micros, waited| {
+        let (map, _) = script(3, |_, _| {
+            let mut sample = beside_hot_slot(count, micros, 0);
+            sample.total.commands += 10.0 * (1.0 + count as f64 / 10.0);
+            sample.total.waited = waited;
+            sample
+        });
+        map.isolates(HOT_SLOT)
+    };
+    assert_eq!([isolates(6, 5_000, 0.0), isolates(6, 5_000, 0.3), isolates(750, 40, 0.0)], [true, false, false]);
+}
+
+#[test]
 fn a_hot_slot_that_comes_and_goes_is_not_followed_each_time() {
     let (_, decisions) = script(600, |second, _| beside_hot_slot(if second % 20 < 3 { 6 } else { 0 }, 15_000, 1));
     assert_eq!(decisions.len(), 3);
