@@ -413,7 +413,11 @@ impl Shard {
             route @ (Route::Many | Route::Blocking) => {
                 let mut first = None;
                 let (mut several, mut first_slot, mut several_slots) = (false, None, false);
+                let has_all = slots.run_from(0) == (self.id, slots::SLOTS);
                 let found = keys::for_each_key(self.commands.get(id), args, |index| {
+                    if has_all && several_slots {
+                        return;
+                    }
                     let slot = slots::slot_of(args.get(index));
                     let shard = slots.core_of(slot);
                     several_slots |= *first_slot.get_or_insert(slot) != slot;
