@@ -127,12 +127,6 @@ impl Segment {
         same.map(|(bucket, _)| bucket).find(|&bucket| accept_of(bucket, 1).is_some())
     }
 
-    /// The bucket that a look-up will most likely end at.
-    #[inline]
-    pub fn likely(&self, tag: u16) -> Option<usize> {
-        self.find_fingerprint(tag, |_| true)
-    }
-
     /// Asks for the fingerprints.
     #[inline]
     pub fn prefetch_fingerprints(&self) {
@@ -140,10 +134,22 @@ impl Segment {
         prefetch::line(self.fingerprints.as_ptr().wrapping_add(64));
     }
 
-    /// Asks for the pointer to an entry.
+    /// Asks for the pointers to all entries with the tag's fingerprint: for one key in seven, the first of them is another key's.
     #[inline]
-    pub fn prefetch_pointer(&self, bucket: usize) {
-        prefetch::line(self.entries.as_ptr().wrapping_add(bucket));
+    pub fn prefetch_pointers(&self, tag: u16) {
+        self.find_fingerprint(tag, |bucket| {
+            prefetch::line(self.entries.as_ptr().wrapping_add(bucket));
+            false
+        });
+    }
+
+    /// Asks for the first entry with that tag.
+    #[inline]
+    pub fn prefetch_entry(&self, tag: u16) {
+        self.find_by(tag, |entry| {
+            entry.prefetch();
+            true
+        });
     }
 
     #[inline]

@@ -192,7 +192,6 @@ impl Table {
 
     fn prefetch_some(&self, keys: &[KeyHash]) {
         let mut segments = [0; prefetch::AT_ONCE];
-        let mut buckets = [None; prefetch::AT_ONCE];
         for (segment, key) in segments.iter_mut().zip(keys) {
             *segment = self.directory.find(key.position());
             prefetch::line(self.segments.get(*segment));
@@ -200,17 +199,11 @@ impl Table {
         for segment in &segments[..keys.len()] {
             self.segments.get(*segment).prefetch_fingerprints();
         }
-        for ((bucket, segment), key) in buckets.iter_mut().zip(&segments).zip(keys) {
-            let segment = self.segments.get(*segment);
-            *bucket = segment.likely(key.tag());
-            if let Some(bucket) = *bucket {
-                segment.prefetch_pointer(bucket);
-            }
+        for (segment, key) in segments.iter().zip(keys) {
+            self.segments.get(*segment).prefetch_pointers(key.tag());
         }
-        for (bucket, segment) in buckets.iter().zip(&segments).take(keys.len()) {
-            if let Some(entry) = bucket.and_then(|bucket| self.segments.get(*segment).get(bucket)) {
-                entry.prefetch();
-            }
+        for (segment, key) in segments.iter().zip(keys) {
+            self.segments.get(*segment).prefetch_entry(key.tag());
         }
     }
 
