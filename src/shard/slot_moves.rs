@@ -37,7 +37,7 @@ use crate::transaction::watch::{MovedVersions, Watched};
 
 /// Transfers (as a rule, segments of some 80 keys) that leave one core at once: a few milliseconds of standing still. One slot moves as a whole, even if it takes more.
 const TRANSFERS_A_STEP: usize = 4 * 1024;
-/// A slot that takes more is large: it stays where it is, unless the configuration demands otherwise.
+/// A slot that takes more is large: the balancer leaves it where it is, if it can.
 const TRANSFERS_A_SLOT: usize = 2 * TRANSFERS_A_STEP;
 /// How often it is looked at least whether what is under way has ended. Where ticks are long, so is each look.
 const LEAST_LOOKS: usize = 3;
@@ -261,7 +261,7 @@ struct Belongings {
     keys: Moving,
     queues: Vec<MovedQueue>,
     versions: MovedVersions,
-    readers: Vec<tracking::Part>,
+    readers: Vec<(u16, tracking::Part)>,
     expiries: MovedExpiries,
 }
 

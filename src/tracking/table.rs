@@ -7,6 +7,7 @@
 //!
 //! Each slot has a hash table of its own, which changes its core by pointer.
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::ops::Range;
 
@@ -15,10 +16,12 @@ use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 
 use super::Tracker;
 use crate::runtime::{ExecutorId, SocketId};
-use crate::slots::slot_of;
+use crate::slots::{SLOTS, slot_of};
 
 /// Up to so many readers are searched one by one.
 const FEW: usize = 8;
+/// Slots whose keys are counted together.
+const GROUP_SLOTS: u16 = 128;
 
 /// The clients that have read one key.
 #[derive(Clone, Debug)]
@@ -94,9 +97,8 @@ struct Entry {
 }
 
 /// The keys of one slot. It has its own hasher, as it may go to another core.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Part {
-    slot: u16,
     entries: HashTable<Entry>,
     hasher: DefaultHashBuilder,
     /// Readers of all its keys together.
@@ -106,25 +108,50 @@ pub struct Part {
 /// Keys that were read, each with its readers.
 #[derive(Debug, Default)]
 pub struct Table {
-    parts: Vec<Part>,
-    /// Where in `parts` each slot is.
-    places: HashMap<u16, usize>,
+    parts: BTreeMap<u16, Part>,
+    counts: Counts,
+}
+
+#[derive(Debug)]
+struct Counts {
     keys: usize,
     items: usize,
+    /// The keys in each group of [`GROUP_SLOTS`], by which one is drawn without a walk over all slots.
+    keys_by_group: [usize; (SLOTS / GROUP_SLOTS) as usize],
+}
+
+impl Default for Counts {
+    fn default() -> Counts {
+        Counts { keys: 0, items: 0, keys_by_group: [0; (SLOTS / GROUP_SLOTS) as usize] }
+    }
+}
+
+impl Counts {
+    fn add(&mut self, slot: u16, keys: usize, items: usize) {
+        self.keys += keys;
+        self.items += items;
+        self.keys_by_group[usize::from(slot / GROUP_SLOTS)] += keys;
+    }
+
+    fn subtract(&mut self, slot: u16, keys: usize, items: usize) {
+        self.keys -= keys;
+        self.items -= items;
+        self.keys_by_group[usize::from(slot / GROUP_SLOTS)] -= keys;
+    }
 }
 
 impl Table {
     pub fn is_empty(&self) -> bool {
-        self.keys == 0
+        self.counts.keys == 0
     }
 
     pub fn keys(&self) -> usize {
-        self.keys
+        self.counts.keys
     }
 
     /// Readers of all keys together.
     pub fn items(&self) -> usize {
-        self.items
+        self.counts.items
     }
 
     pub fn clear(&mut self) {
@@ -134,92 +161,70 @@ impl Table {
     /// Notes that a client has read a key.
     pub fn remember(&mut self, key: &[u8], tracker: Tracker) {
         let slot = slot_of(key);
-        let at = *self.places.entry(slot).or_insert_with(|| {
-            self.parts.push(Part { slot, entries: HashTable::new(), hasher: Default::default(), items: 0 });
-            self.parts.len() - 1
-        });
-        let Part { entries, hasher, items, .. } = &mut self.parts[at];
+        let Part { entries, hasher, items } = self.parts.entry(slot).or_default();
         let hash = hasher.hash_one(key);
-        let is_new = match entries.find_mut(hash, |entry| *entry.key == *key) {
-            Some(entry) => entry.readers.add(tracker),
+        let (new_keys, new_items) = match entries.find_mut(hash, |entry| *entry.key == *key) {
+            Some(entry) => (0, usize::from(entry.readers.add(tracker))),
             None => {
                 let entry = Entry { key: key.into(), readers: Readers::new(tracker) };
                 entries.insert_unique(hash, entry, |entry| hasher.hash_one(&*entry.key));
-                self.keys += 1;
-                true
+                (1, 1)
             }
         };
-        if is_new {
-            *items += 1;
-            self.items += 1;
-        }
+        *items += new_items;
+        self.counts.add(slot, new_keys, new_items);
     }
 
     /// Forgets a key; who had read it.
     pub fn take(&mut self, key: &[u8]) -> Option<Readers> {
-        let at = *self.places.get(&slot_of(key))?;
-        let part = &mut self.parts[at];
-        let (entry, _) = part.entries.find_entry(part.hasher.hash_one(key), |entry| *entry.key == *key).ok()?.remove();
-        self.note_removal(at, &entry);
-        Some(entry.readers)
+        let find = |part: &Part| part.entries.find_bucket_index(part.hasher.hash_one(key), |entry| *entry.key == *key);
+        self.remove(slot_of(key), find).map(|entry| entry.readers)
     }
 
-    /// Forgets the key that `dice` falls on, any number; it and who had read it. Every slot has the same chance, however many keys it has.
+    /// Forgets the key that `dice` falls on, any number; it and who had read it. A slot has a chance by the number of its keys.
     pub fn take_any(&mut self, dice: u64) -> Option<(Box<[u8]>, Readers)> {
-        let parts = self.parts.len() as u64;
-        let at = dice.checked_rem(parts)? as usize;
-        let entries = &mut self.parts[at].entries;
-        let start = (dice / parts) as usize % entries.num_buckets();
-        let bucket = (start..entries.num_buckets()).chain(0..start).find(|at| entries.get_bucket(*at).is_some())?;
-        let (entry, _) = entries.get_bucket_entry(bucket).ok()?.remove();
-        self.note_removal(at, &entry);
-        Some((entry.key, entry.readers))
+        let mut rank = (dice as usize).checked_rem(self.keys())?;
+        let mut is_within = |keys: usize| rank.checked_sub(keys).map(|rest| rank = rest).is_none();
+        let group = self.counts.keys_by_group.iter().position(|keys| is_within(*keys))? as u16;
+        let (&slot, _) = self.parts.range(group * GROUP_SLOTS..).find(|(_, part)| is_within(part.entries.len()))?;
+        let dice = dice as usize / self.keys();
+        let draw = |Part { entries, .. }: &Part| {
+            let start = dice % entries.num_buckets();
+            (start..entries.num_buckets()).chain(0..start).find(|bucket| entries.get_bucket(*bucket).is_some())
+        };
+        self.remove(slot, draw).map(|Entry { key, readers }| (key, readers))
     }
 
     /// Takes out the keys in these slots, for another core's table.
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<Part> {
-        let places: Vec<usize> = (0..self.parts.len()).filter(|at| slots.contains(&self.parts[*at].slot)).collect();
-        // From the back, as the last part fills each gap.
-        places.into_iter().rev().map(|at| self.remove_part(at)).collect()
+    pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(u16, Part)> {
+        let used: Vec<u16> = self.parts.range(slots.clone()).map(|(slot, _)| *slot).collect();
+        let parts: Vec<_> = used.iter().filter_map(|slot| self.parts.remove_entry(slot)).collect();
+        parts.iter().for_each(|(slot, part)| self.counts.subtract(*slot, part.entries.len(), part.items));
+        parts
     }
 
     /// Takes in slots of which this table has no key.
-    pub fn take_in(&mut self, parts: Vec<Part>) {
-        for part in parts {
-            self.keys += part.entries.len();
-            self.items += part.items;
-            let before = self.places.insert(part.slot, self.parts.len());
-            debug_assert!(before.is_none(), "slot {} is tracked on two cores", part.slot);
-            self.parts.push(part);
+    pub fn take_in(&mut self, parts: Vec<(u16, Part)>) {
+        for (slot, part) in parts {
+            self.counts.add(slot, part.entries.len(), part.items);
+            assert!(self.parts.insert(slot, part).is_none(), "slot {slot} is tracked on two cores");
         }
     }
 
-    /// Counts an entry out that has left the part at this place. A part that has shrunk much gives its memory back.
-    fn note_removal(&mut self, at: usize, entry: &Entry) {
-        let Part { entries, hasher, items, .. } = &mut self.parts[at];
-        *items -= entry.readers.len();
-        self.items -= entry.readers.len();
-        self.keys -= 1;
+    /// Removes the entry in the bucket that `choose` names. A part that has shrunk much gives its memory back.
+    fn remove(&mut self, slot: u16, choose: impl FnOnce(&Part) -> Option<usize>) -> Option<Entry> {
+        let part = self.parts.get_mut(&slot)?;
+        let bucket = choose(part)?;
+        let (entry, _) = part.entries.get_bucket_entry(bucket).ok()?.remove();
+        part.items -= entry.readers.len();
+        self.counts.subtract(slot, 1, entry.readers.len());
+        let Part { entries, hasher, .. } = part;
         if entries.is_empty() {
-            self.remove_part(at);
+            self.parts.remove(&slot);
         } else if entries.len() < entries.num_buckets() / 8 {
             entries.shrink_to(2 * entries.len(), |entry| hasher.hash_one(&*entry.key));
         }
-    }
-
-    fn remove_part(&mut self, at: usize) -> Part {
-        let part = self.parts.swap_remove(at);
-        self.places.remove(&part.slot);
-        if let Some(moved) = self.parts.get(at) {
-            self.places.insert(moved.slot, at);
-        }
-        self.keys -= part.entries.len();
-        self.items -= part.items;
-        if self.parts.len() < self.parts.capacity() / 4 && self.parts.capacity() > 64 {
-            self.parts.shrink_to(2 * self.parts.len());
-            self.places.shrink_to(2 * self.parts.len());
-        }
-        part
+        Some(entry)
     }
 }
 

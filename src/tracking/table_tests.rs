@@ -3,7 +3,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::slots::SLOTS;
 
 fn tracker(core: ExecutorId, index: u32, generation: u32) -> Tracker {
     Tracker { core, socket: SocketId { index, generation } }
@@ -44,6 +43,18 @@ fn every_key_can_be_drawn() {
     }
     assert_eq!(drawn.len(), 10);
     assert!(Table::default().take_any(3).is_none());
+}
+
+#[test]
+fn a_full_slot_is_not_spared_at_the_cost_of_the_others() {
+    let mut table = Table::default();
+    for n in 0..2000 {
+        table.remember(format!("{{tag}}{n}").as_bytes(), tracker(0, 1, 1));
+        table.remember(format!("key:{n}").as_bytes(), tracker(0, 1, 1));
+    }
+    let mut dice = crate::types::dice::Dice::new(1);
+    let tagged = (0..1000).filter_map(|_| table.take_any(dice.roll())).filter(|(key, _)| key[0] == b'{').count();
+    assert!((450..550).contains(&tagged), "{tagged}");
 }
 
 #[derive(Clone, Debug)]
@@ -105,6 +116,6 @@ proptest! {
         for (key, readers) in model {
             prop_assert_eq!(table.take(&key).as_ref().map(listed), Some(readers));
         }
-        prop_assert!(table.is_empty() && table.parts.is_empty() && table.places.is_empty());
+        prop_assert!(table.is_empty() && table.parts.is_empty() && table.counts.keys_by_group.iter().all(|keys| *keys == 0));
     }
 }
