@@ -37,8 +37,8 @@ pub struct Fairness {
     has_skipped: bool,
     /// Alternates, so that neither kind of heavy work starves the other.
     batches_first: bool,
-    /// When the replies to heavy clients last left, in clock ticks, and whether they stay in this tick.
-    replied_at: u64,
+    /// When the replies to heavy clients leave next at the latest, in clock ticks, and whether they stay in this tick.
+    replies_due: u64,
     gathers_replies: bool,
 }
 
@@ -154,10 +154,10 @@ impl Shard {
             self.fairness.waiting_since = is_cut_short.then(clock::ticks);
         }
         let fairness = &mut self.fairness;
-        fairness.gathers_replies = fairness.run_queue.len() >= GATHER_HEAVY_CLIENTS
-            && self.metrics.nanoseconds_since(fairness.replied_at) < LONG_SLICE_NS;
+        fairness.gathers_replies =
+            fairness.run_queue.len() >= GATHER_HEAVY_CLIENTS && self.metrics.command_began() < fairness.replies_due;
         if !fairness.gathers_replies {
-            fairness.replied_at = clock::ticks();
+            fairness.replies_due = self.metrics.ticks_from_command(LONG_SLICE_NS);
         }
     }
 

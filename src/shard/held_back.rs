@@ -31,7 +31,7 @@ pub struct Queue {
     batches: VecDeque<Box<Batch>>,
     /// How many of them are light.
     light: usize,
-    /// A batch was split, as its replies or its writes were large.
+    /// The first is the rest of one that was split, as its replies or its writes were large.
     has_rest: bool,
 }
 
@@ -76,6 +76,7 @@ impl HeldBack {
         let mut queue = self.queues.remove(next)?;
         let (from, batch) = (queue.from, queue.batches.pop_front()?);
         queue.light -= usize::from(!batch.is_heavy());
+        queue.has_rest = false;
         if queue.batches.is_empty() {
             self.spare = queue.batches;
         } else {

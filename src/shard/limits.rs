@@ -20,7 +20,8 @@ pub const LIGHT_CLIENTS_SEEN_MS: u64 = 100;
 pub const GATHER_HEAVY_CLIENTS: usize = 4;
 /// Slices that one heavy client has in a row, before it goes to the end of the run queue.
 pub const HEAVY_TURN_NS: u64 = 1_000_000;
-/// Batches from other cores that are held back; those of clients that are gone have no other bound. Beyond, one runs for each that comes.
+/// Batches from other cores that wait for a slice; those of clients that are gone have no other bound. Beyond, one runs for each that comes. Behind a
+/// light batch or the rest of a split one they wait for something else: for their core to take its answers ([`UNTAKEN_ANSWERS`]).
 pub const HEAVY_BATCHES_WAITING: usize = 1024;
 
 /// Commands in one batch to another core; a fuller one leaves before the end of the tick.

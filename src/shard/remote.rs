@@ -214,7 +214,7 @@ impl Shard {
                 self.run_requests(io, from, batch, u64::MAX);
             }
             None if is_free && self.batches.held_back.len() > HEAVY_BATCHES_WAITING => {
-                if let Some((from, oldest)) = self.next_held_back(io, |_| true) {
+                if let Some((from, oldest)) = self.batches.held_back.take_next(Queue::waits_only_for_slices) {
                     self.run_requests(io, from, oldest, u64::MAX);
                 }
             }

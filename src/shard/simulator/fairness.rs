@@ -62,20 +62,26 @@ fn replies_to_many_heavy_clients_leave_together_and_those_to_a_light_one_at_once
     let (heavy, light) = ([(); 40].map(|()| heavy_client(&mut world)), world.connect(0));
     world.send(light, "PING");
     world.settle();
-    world.replies(light);
-    heavy.iter().for_each(|client| world.send(*client, &"INCR counter\n".repeat(8)));
+    for client in heavy {
+        world.leave_unread(client, 0);
+        world.send(client, &"INCR counter\n".repeat(8));
+    }
+    let is_answered = |world: &World, peer: Peer| {
+        world.with(0, |shard, _| shard.clients.get(peer.socket).is_some_and(|client| client.output.sending_bytes > 0))
+    };
     let mut answered_by_tick = Vec::new();
-    while answered_by_tick.iter().sum::<usize>() < 8 * heavy.len() {
+    while answered_by_tick.last() != Some(&heavy.len()) {
         assert!(answered_by_tick.len() < 400, "held back: {answered_by_tick:?}");
+        let light = world.connect(0);
+        world.leave_unread(light, 0);
         world.send(light, "PING");
         tick_all(&mut world);
-        assert!(world.answer(light).is_some());
-        let replies = heavy.iter().filter_map(|client| world.answer(*client));
-        answered_by_tick.push(replies.map(|replies| numbers(&replies).len()).sum());
+        assert!(is_answered(&world, light));
+        answered_by_tick.push(heavy.iter().filter(|client| is_answered(&world, **client)).count());
     }
-    let gaps: Vec<usize> = answered_by_tick.split(|answered| *answered > 0).map(<[_]>::len).collect();
-    assert!(gaps.len() < heavy.len() / 2, "{answered_by_tick:?}");
-    assert!(gaps.iter().all(|gap| *gap as u64 <= 2 * LONG_SLICE_NS / SLICE_NS), "{answered_by_tick:?}");
+    let waits: Vec<usize> = answered_by_tick.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
+    assert!(waits.len() < heavy.len() / 2, "{answered_by_tick:?}");
+    assert!(waits.iter().all(|ticks| *ticks as u64 <= LONG_SLICE_NS / SLICE_NS), "{answered_by_tick:?}");
 }
 
 #[test]
