@@ -43,7 +43,7 @@ pub struct Heat {
     hottest: Option<u16>,
     /// The last one that was disturbing, and until when it counts as that.
     disturbing: Option<(u16, u64)>,
-    /// Slots that are too large to move, with their cores, as of the last move.
+    /// Slots that are too large to move, with their cores.
     pub large: Vec<(u16, usize)>,
 }
 
@@ -138,6 +138,13 @@ fn disturbs(slot: u16, sample: &Sample) -> bool {
     share >= DISTURBING && has_others
 }
 
+/// A slot with its core and its share of the heat.
+struct Pin {
+    slot: u16,
+    core: usize,
+    share: f64,
+}
+
 /// The sampled slots in ascending order, each with the microseconds up to and including it.
 #[derive(Default)]
 struct Profile(Vec<(u16, f64)>);
@@ -186,35 +193,48 @@ impl Profile {
         hot.into_iter().take(active - 1).map(|(slot, _)| slot).collect()
     }
 
-    /// Pins each large slot to its core, unless that is not active, and gives each hot slot a core. The other cores get equal heat.
+    /// The core of each large slot: its own, unless that is not active, or the slot is in use and hotter large ones overload that core already.
+    fn place_large(&self, active: usize, large: &[(u16, usize)]) -> Vec<Pin> {
+        let pin = |&(slot, core): &(u16, usize)| Pin { slot, core, share: self.share(&(slot..slot + 1)) };
+        let mut pins: Vec<Pin> = large.iter().filter(|(_, core)| *core < active).map(pin).collect();
+        pins.sort_by(|a, b| b.share.total_cmp(&a.share));
+        let mut shares = vec![0.0f64; active];
+        for Pin { core, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {
+            if shares[*core] > 0.0 && shares[*core] + *share > RELIEF / active as f64 {
+                *core = (0..active).min_by(|a, b| shares[*a].total_cmp(&shares[*b])).unwrap_or(*core);
+            }
+            shares[*core] += *share;
+        }
+        pins
+    }
+
+    /// Pins the large slots, and gives each hot slot a core. The other cores get equal heat.
     fn plan(&self, active: usize, cores: usize, large: &[(u16, usize)]) -> SlotMap {
-        let hot = self.hot_slots(active);
-        let mut pins: Vec<_> = large.iter().copied().filter(|(_, core)| *core < active).collect();
+        let (hot, mut pins) = (self.hot_slots(active), self.place_large(active, large));
         let mut sharing: Vec<usize> = (0..active).collect();
-        sharing.retain(|core| !pins.iter().any(|(slot, owner)| owner == core && hot.contains(slot)));
+        sharing.retain(|core| !pins.iter().any(|pin| pin.core == *core && hot.contains(&pin.slot)));
         for slot in hot {
-            if pins.iter().all(|(pinned, _)| *pinned != slot) {
-                pins.extend(sharing.pop().map(|core| (slot, core)));
+            if pins.iter().all(|pin| pin.slot != slot) {
+                let empty = sharing.iter().rposition(|core| pins.iter().all(|pin| pin.core != *core));
+                let core = sharing.remove(empty.unwrap_or(sharing.len() - 1));
+                pins.push(Pin { slot, core, share: self.share(&(slot..slot + 1)) });
             }
         }
-        let pinned_heat = |counts: &dyn Fn(u16, usize) -> bool| -> f64 {
-            pins.iter()
-                .filter(|(slot, core)| counts(*slot, *core))
-                .map(|&(slot, _)| self.share(&(slot..slot + 1)))
-                .sum()
-        };
-        let below = |end: u16| self.below(end) - pinned_heat(&|slot, _| slot < end);
+        let pinned =
+            |counts: &dyn Fn(&Pin) -> bool| pins.iter().filter(|pin| counts(pin)).map(|pin| pin.share).sum::<f64>();
+        let below = |end: u16| self.below(end) - pinned(&|pin| pin.slot < end);
         let (mut counts, mut start) = (vec![0; cores], 0);
         for (at, &core) in sharing.iter().enumerate() {
             let rest = &sharing[at..];
-            let fair =
-                (below(SLOTS) - below(start) + pinned_heat(&|_, owner| rest.contains(&owner))) / rest.len() as f64;
-            let wanted = below(start) + fair - pinned_heat(&|_, owner| owner == core);
+            let fair = (below(SLOTS) - below(start) + pinned(&|pin| rest.contains(&pin.core))) / rest.len() as f64;
+            let wanted = below(start) + fair - pinned(&|pin| pin.core == core);
             let end =
                 if rest.len() == 1 { SLOTS } else { nearest(start + 1, SLOTS + 1 - rest.len() as u16, wanted, below) };
             counts[core] = end - std::mem::replace(&mut start, end);
         }
-        SlotMap::with_counts(&counts).expect("the last range ends with the last slot").pinning(pins)
+        SlotMap::with_counts(&counts)
+            .expect("the last range ends with the last slot")
+            .pinning(pins.iter().map(|pin| (pin.slot, pin.core)))
     }
 }
 

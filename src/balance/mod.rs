@@ -100,12 +100,18 @@ impl Balancer {
         Some(decision)
     }
 
-    /// Plans a decision anew around slots that are too large to move, given with their cores. Later decisions take them into account, too.
-    pub fn keep_large_slots(&mut self, decision: &mut Decision, large: Vec<(u16, usize)>) {
-        let has_changed = std::mem::replace(&mut self.heat.large, large) != self.heat.large;
-        if has_changed || !self.heat.large.is_empty() {
-            decision.slots = self.heat.map(decision.active, decision.slots.cores());
-        }
+    /// The slots that are too large to move lightly, with their cores, as last told.
+    pub fn large_slots(&self) -> &[(u16, usize)] {
+        &self.heat.large
+    }
+
+    pub fn set_large_slots(&mut self, large: Vec<(u16, usize)>) {
+        self.heat.large = large;
+    }
+
+    /// The best map for so many active cores, by what is known of hot and large slots.
+    pub fn plan(&self, active: usize, cores: usize) -> SlotMap {
+        self.heat.map(active, cores)
     }
 
     /// The hot slot whose commands would delay any other client of its core.

@@ -31,7 +31,6 @@ struct Node {
     active: usize,
     map: SlotMap,
     keys: usize,
-    large: Vec<(u16, usize)>,
     /// Sampled commands per round and core.
     heat_samples: usize,
     moves_fail: bool,
@@ -51,7 +50,6 @@ impl Node {
             active: 1,
             map: SlotMap::even_over(1, cores),
             keys: 1_000_000,
-            large: Vec::new(),
             heat_samples: 0,
             moves_fail: false,
             now_ms: 0,
@@ -129,9 +127,7 @@ impl Node {
         }
     }
 
-    fn carry_out(&mut self, mut decision: Decision) {
-        self.balancer.keep_large_slots(&mut decision, self.large.clone());
-        let Decision { active, slots, reason } = decision;
+    fn carry_out(&mut self, Decision { active, slots, reason }: Decision) {
         assert!(self.allowed.contains(&active), "{reason}");
         assert!((0..self.map.cores()).all(|core| slots.slots_of(core).is_empty() == (core >= active)), "{reason}");
         let reached = if self.moves_fail { self.map.towards(&slots, 100) } else { slots };
@@ -308,12 +304,28 @@ fn a_hot_slot_gets_its_own_core_and_even_heat_moves_nothing() {
 fn a_large_slot_stays_on_its_core_and_the_others_make_way() {
     for (hot, others) in [(0.0, 3900..4300), (0.2, 500..1800), (0.6, 0..1)] {
         let (mut node, load) = (Node::fixed(4, 0), Workload { hot, ..Workload::closed(2000, 16) });
-        node.large = vec![(HOT_SLOT, 1)];
+        node.balancer.set_large_slots(vec![(HOT_SLOT, 1)]);
         node.heat_samples = 256;
         node.run(load, 60_000);
         assert_eq!(node.map.core_of(HOT_SLOT), 1);
         assert!(others.contains(&(node.map.slots_of(1).len() - 1)) && node.changes <= 2, "{}", node.map);
     }
+}
+
+#[test]
+fn hot_slots_avoid_the_cores_of_large_ones_and_large_ones_part_only_if_they_overload_their_core() {
+    let cores_of = |hot: &[u16], large: &[(u16, usize)]| {
+        let mut balancer = Balancer::default();
+        let heat = hot.iter().map(|slot| (*slot, 400)).cycle().take(200).collect();
+        let sample = Sample { elapsed_ms: 1000, active: 2, heat, ..Sample::default() };
+        (0..2).for_each(|_| balancer.heat.add(&sample));
+        balancer.set_large_slots(large.to_vec());
+        let map = balancer.plan(2, 2);
+        [1, 2, 3].map(|slot| map.core_of(slot))
+    };
+    assert_eq!(cores_of(&[1], &[(2, 1)]), [0, 1, 1]);
+    assert_eq!(cores_of(&[1], &[(1, 0), (2, 0)]), [0, 0, 1]);
+    assert_eq!(cores_of(&[1, 1, 2], &[(1, 0), (2, 0), (3, 0)]), [0, 1, 0]);
 }
 
 #[test]

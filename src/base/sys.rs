@@ -113,21 +113,25 @@ pub struct SmallPages(());
 impl SmallPages {
     /// `None` if huge pages are off already, or a sandbox forbids the change.
     pub fn begin() -> Option<SmallPages> {
-        (SmallPages::control(libc::PR_GET_THP_DISABLE, 0) == 0 && SmallPages::control(libc::PR_SET_THP_DISABLE, 1) == 0)
-            .then(|| SmallPages(()))
-    }
-
-    fn control(option: libc::c_int, value: libc::c_ulong) -> libc::c_int {
-        const UNUSED: libc::c_ulong = 0;
-        // SAFETY: both options take numbers only, and change no memory.
-        unsafe { libc::prctl(option, value, UNUSED, UNUSED, UNUSED) }
+        // SAFETY: this option takes no pointer.
+        let are_huge = unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) } == 0;
+        if are_huge && disable_huge_pages(true) { Some(SmallPages(())) } else { None }
     }
 }
 
 impl Drop for SmallPages {
     fn drop(&mut self) {
-        SmallPages::control(libc::PR_SET_THP_DISABLE, 0);
+        disable_huge_pages(false);
     }
+}
+
+/// An argument of `prctl` that an option does not have.
+const UNUSED: libc::c_ulong = 0;
+
+/// Whether the kernel has allowed it.
+fn disable_huge_pages(is_disabled: bool) -> bool {
+    // SAFETY: this option takes no pointer, and changes the content of no memory.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, libc::c_ulong::from(is_disabled), UNUSED, UNUSED, UNUSED) == 0 }
 }
 
 /// The process in which [`fork`] has returned.

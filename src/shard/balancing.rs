@@ -45,6 +45,8 @@ const LONGEST_SLEEP: f64 = 1e-3;
 const ASLEEP: f64 = 0.01;
 /// A primary's stream waits for no reply, so it counts as many clients.
 const STREAM_CLIENTS: f64 = 256.0;
+/// How often large slots are looked at again while there are any: the pin of one that has shrunk may be what prevents a decision.
+const LARGE_SLOTS_MS: u64 = 2_000;
 /// Slots that each round of `shards-balance shuffle` pins.
 const SHUFFLED_PINS: usize = 2;
 
@@ -147,6 +149,8 @@ struct Driver {
     is_unfinished: bool,
     /// `shards-balance` in the last round.
     mode: Balance,
+    /// When the large slots were last looked for.
+    large_slots_ms: u64,
 }
 
 /// Runs as long as the node does.
@@ -160,6 +164,7 @@ pub async fn follow_load(core: Rc<Core<Shard>>) {
         measured: None,
         is_unfinished: false,
         mode,
+        large_slots_ms: 0,
     };
     loop {
         driver.core.tasks.sleep(if driver.is_unfinished { RETRY } else { ROUND }).await;
@@ -179,12 +184,13 @@ impl Driver {
             std::mem::replace(&mut self.mode, config.balance()) != Balance::No && self.mode == Balance::No;
         if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
             let active = active.clamp(*allowed.start(), *allowed.end());
-            let slots = SlotMap::even_over(active, self.shared.shards());
-            let mut decision = Decision { active, slots, reason: "the configuration has changed".into() };
             self.balancer = Balancer::default();
+            self.avoid_disturbed_core();
             if self.mode == Balance::Yes {
-                self.balancer.keep_large_slots(&mut decision, find_large_slots(&self.core).await);
+                self.update_large_slots().await;
             }
+            let slots = self.balancer.plan(active, self.shared.shards());
+            let decision = Decision { active, slots, reason: "the configuration has changed".into() };
             self.is_unfinished = !self.carry_out(decision, Need::Required).await;
             return;
         }
@@ -192,6 +198,9 @@ impl Driver {
             Balance::No => self.move_connections(active, vec![0.0; active]).await,
             Balance::Shuffle => self.shuffle().await,
             Balance::Yes => {
+                if !self.balancer.large_slots().is_empty() && self.now_ms() >= self.large_slots_ms + LARGE_SLOTS_MS {
+                    self.update_large_slots().await;
+                }
                 let Some((sample, busy)) = self.sample(measured).await else { return };
                 let slots = self.core.with(|shard, _| shard.slots.clone());
                 if self.core.with(|shard, _| shard.is_load_telling())
@@ -252,16 +261,30 @@ impl Driver {
 
     /// Tries what the balancer suggests, and tells it the result.
     async fn follow(&mut self, mut decision: Decision) {
-        let large = find_large_slots(&self.core).await;
-        let needed = large.iter().map(|(_, core)| core + 1).max().unwrap_or(0);
+        let is_outdated = self.update_large_slots().await;
+        let needed = self.balancer.large_slots().iter().map(|(_, core)| core + 1).max().unwrap_or(0);
         if decision.active < needed && needed >= self.shared.active_shards() {
             self.record(decision, &Err(LARGE_SLOT));
             return self.balancer.refused();
         }
-        decision.active = decision.active.max(needed);
-        self.balancer.keep_large_slots(&mut decision, large);
+        if is_outdated || decision.active < needed {
+            decision.active = decision.active.max(needed);
+            decision.slots = self.balancer.plan(decision.active, self.shared.shards());
+        }
+        if decision.active == self.shared.active_shards() && self.core.with(|shard, _| shard.slots == decision.slots) {
+            return self.balancer.refused();
+        }
         let has_moved = self.carry_out(decision, Need::Optional).await;
         self.balancer.moved(self.now_ms(), has_moved);
+    }
+
+    /// Whether they have changed.
+    async fn update_large_slots(&mut self) -> bool {
+        let large = find_large_slots(&self.core).await;
+        let has_changed = large != self.balancer.large_slots();
+        self.balancer.set_large_slots(large);
+        self.large_slots_ms = self.now_ms();
+        has_changed
     }
 
     /// Whether all slots have moved.
@@ -300,13 +323,18 @@ impl Driver {
         }
     }
 
-    /// Lets the cores from `first` on give connections away. One that isolates a disturbing slot counts as saturated, and gets no new ones.
-    async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
+    /// Keeps new connections from the core that isolates a disturbing slot. Returns that core.
+    fn avoid_disturbed_core(&self) -> Option<usize> {
         let slots = self.core.with(|shard, _| shard.slots.clone());
         let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
-        let avoided = isolated.map_or(usize::MAX, |slot| slots.core_of(slot));
-        self.shared.avoided.store(avoided, Ordering::Relaxed);
-        if let Some(busy) = busy.get_mut(avoided) {
+        let avoided = isolated.map(|slot| slots.core_of(slot));
+        self.shared.avoided.store(avoided.unwrap_or(usize::MAX), Ordering::Relaxed);
+        avoided
+    }
+
+    /// Lets the cores from `first` on give connections away. One that is avoided counts as saturated.
+    async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
+        if let Some(busy) = self.avoid_disturbed_core().and_then(|core| busy.get_mut(core)) {
             *busy = 1.0;
         }
         let busy: Arc<[f64]> = busy.into();
@@ -321,6 +349,7 @@ impl Driver {
     }
 
     async fn shuffle(&self) {
+        self.avoid_disturbed_core();
         let active = self.shared.active_shards();
         let any_core = || random_u64() as usize % active;
         let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_core()));

@@ -135,16 +135,15 @@ impl SlotMap {
         self.runs().filter(|(_, owner)| *owner == core).flat_map(|(slots, _)| slots).collect()
     }
 
-    /// The same in a map without pinned slots.
+    /// The core's range, regardless of pinned slots.
     pub fn range_of(&self, core: usize) -> Range<u16> {
         let ends = &self.layout.ends;
         core.checked_sub(1).map_or(0, |before| ends[before])..ends[core]
     }
 
-    /// Whether the slot's core has no other.
+    /// Whether the slot's core has only pinned ones.
     pub fn isolates(&self, slot: u16) -> bool {
-        let core = self.core_of(slot);
-        self.runs().all(|(slots, owner)| owner != core || slots == (slot..slot + 1))
+        self.range_of(self.core_of(slot)).is_empty()
     }
 
     /// What `core` has to give away for the next map.
