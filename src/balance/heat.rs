@@ -19,6 +19,8 @@ const BATCH_LIMIT: usize = 16 * 1024;
 const EVEN_SHARE: f64 = 0.05;
 /// Ratio by which a new map must relieve the hottest core.
 const RELIEF: f64 = 1.3;
+/// Or by which it must raise the heat that is isolated. It is large, so that two slots that are about as hot do not take turns.
+const MORE_ISOLATED: f64 = 4.0;
 /// A core for a hot slot, and one for all others.
 pub const ISOLATING_CORES: usize = 2;
 /// Commands from this duration on delay others in spite of time slices, which never interrupt one. Each of them is a sample of its own.
@@ -119,8 +121,7 @@ impl Heat {
         let plan = self.older.plan(active, map.cores(), &self.large);
         let is_better = |profile: &Profile| {
             let (old, new) = (profile.peak(map), profile.peak(&plan));
-            let isolates = |slot: &u16| plan.isolates(*slot) && !map.isolates(*slot);
-            old > RELIEF * new || (old > new && profile.hot_slots(active).first().is_some_and(isolates))
+            old > RELIEF * new || (old > new && profile.isolated(&plan) > MORE_ISOLATED * profile.isolated(map))
         };
         (is_better(&self.newer) && is_better(&self.older)).then_some(plan)
     }
@@ -181,6 +182,11 @@ impl Profile {
         let mut shares = vec![0.0; map.cores()];
         map.runs().for_each(|(slots, core)| shares[core] += self.share(&slots));
         shares.into_iter().fold(0.0, f64::max)
+    }
+
+    /// The share of the slots whose cores have no range.
+    fn isolated(&self, map: &SlotMap) -> f64 {
+        map.runs().filter(|(slots, _)| map.isolates(slots.start)).map(|(slots, _)| self.share(&slots)).sum()
     }
 
     /// Slots with more than one core's fair share, hottest first. They are fewer than the cores.

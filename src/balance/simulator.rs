@@ -329,6 +329,22 @@ fn hot_slots_avoid_the_cores_of_large_ones_and_large_ones_part_only_if_they_over
 }
 
 #[test]
+fn two_slots_that_are_about_as_hot_do_not_take_turns() {
+    let (mut node, mut dice) = (Node::fixed(2, 0), Dice::new(1));
+    while node.now_ms < TEN_MINUTES_MS {
+        node.now_ms += ROUND_MS;
+        let heat = (0..10).map(|_| (HOT_SLOT + 1000 * dice.below(2) as u16, 10_000)).collect();
+        let sample =
+            Sample { now_ms: node.now_ms, elapsed_ms: ROUND_MS, active: 2, heat, ..beside_hot_slot(10, 10_000, 0) };
+        if let Some(decision) = node.balancer.decide(&sample, &node.map, 2..=2) {
+            node.carry_out(decision);
+        }
+    }
+    assert_ne!(node.map.core_of(HOT_SLOT), node.map.core_of(HOT_SLOT + 1000));
+    assert!(node.changes <= 2, "{}", node.changes);
+}
+
+#[test]
 fn many_keys_move_only_for_a_lasting_load() {
     let mut node = Node { keys: 200_000_000, ..Node::new(4, 0) };
     node.run(Workload::closed(200, 1), 7_000);
