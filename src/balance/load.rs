@@ -1,19 +1,28 @@
 //! What is measured, its average over noisy samples, and when it counts as another load.
 
 use std::fmt;
+use std::ops::Range;
 
 /// The time after which samples fade out of the averages.
 const MEMORY_MS: u64 = 2_000;
 /// Ratio from which a difference between two figures is not noise.
-pub const DIFFERENT: f64 = 1.6;
+const DIFFERENT: f64 = 1.6;
 /// So many samples in a row that differ from the average are a new load. Nothing is decided on fewer.
 const STEP_SAMPLES: u32 = 3;
 /// A load has receded when its throughput is below this share of what it was.
 const RECEDED: f64 = 0.75;
 /// From this age on a load is settled.
 pub const SETTLED_MS: u64 = 1_000;
-/// The largest ratio by which a measurement is corrected for the speed of the machine.
-const SPEED_RANGE: f64 = 1.1;
+/// The part of a change in the time per command that is put down to the speed of the machine, and the largest ratio. Contention between cores slows
+/// commands too.
+const SPEED_SHARE: f64 = 0.9;
+const SPEED_RANGE: f64 = 1.25;
+/// Ratios in the time per command that may be a drift of that speed. Below them is noise, and above them the commands have changed.
+const DRIFT: Range<f64> = 1.04..1.35;
+/// Idle share of the cores, and sleeps per pipeline, below which they are saturated.
+const SATURATED: f64 = 0.03;
+/// A stream that is not read from clients counts as pipelines of this depth.
+const DEEPEST_PIPELINE: f64 = 1000.0;
 /// CPU share below which the figures are too erratic to show a new load.
 const IDLE: f64 = 0.1;
 
@@ -53,6 +62,16 @@ impl CoreLoad {
         self.parks += weight * other.parks;
         self.clients += weight * other.clients;
         self.queued += weight * other.queued;
+    }
+
+    /// Pipelines per second.
+    pub fn rounds(&self) -> f64 {
+        self.reads.max(self.commands / DEEPEST_PIPELINE).max(1.0)
+    }
+
+    /// Seconds per command.
+    fn command_time(&self) -> f64 {
+        self.executing.max(1e-9) / self.commands.max(1.0)
     }
 }
 
@@ -105,16 +124,50 @@ impl Load {
         self.has_shape_of(other) && self.total.commands > RECEDED * other.total.commands
     }
 
-    /// This load, had the machine been as fast as it was for the other one. Only half of a change in the time per command is put down to the
-    /// machine, since contention between cores slows commands too.
-    pub fn at_speed_of(mut self, other: &Load) -> Load {
-        let [own, others] = [self.total, other.total].map(|total| total.executing.max(1e-9) / total.commands.max(1.0));
-        let speed = (own / others).sqrt().clamp(1.0 / SPEED_RANGE, SPEED_RANGE);
-        let CoreLoad { commands, coordinated, reads, hops, batches, parks, .. } = &mut self.total;
-        for count in [commands, coordinated, reads, hops, batches, parks] {
-            *count *= speed;
-        }
-        self
+    /// Measurements of one load, had the machine been equally fast for all, and the factor on the rates of each. The speed shows in the time per command.
+    pub fn at_one_speed(loads: &[Load]) -> (Vec<Load>, Vec<f64>) {
+        let mean = |figure: fn(&CoreLoad) -> f64| {
+            loads.iter().map(|load| figure(&load.total).ln()).sum::<f64>() / loads.len() as f64
+        };
+        let command = mean(CoreLoad::command_time).exp();
+        let pipeline = mean(|total| total.commands.max(1.0) / total.rounds()).exp();
+        let scaled = |&(mut load): &Load| {
+            let scale = (load.total.command_time() / command).powf(SPEED_SHARE).clamp(1.0 / SPEED_RANGE, SPEED_RANGE);
+            let CoreLoad { commands, coordinated, reads, hops, batches, parks, .. } = &mut load.total;
+            // The depth of the pipeline is the same for all, so the reads would only add their noise.
+            *reads = *commands / pipeline;
+            for count in [commands, coordinated, reads, hops, batches, parks] {
+                *count *= scale;
+            }
+            (load, scale)
+        };
+        loads.iter().map(scaled).unzip()
+    }
+
+    /// Whether it serves no more than the other one, on a machine that has become slower.
+    pub fn is_slowed_from(&self, other: &Load) -> bool {
+        let (a, b) = (&self.total, &other.total);
+        DRIFT.contains(&(a.command_time() / b.command_time())) && a.commands < DRIFT.start * b.commands
+    }
+
+    /// Whether clearly more clients wait than under the other one, or the cores have clearly less time to spare.
+    pub fn is_more_crowded_than(&self, other: &Load) -> bool {
+        self.total.queued + 1.0 > DIFFERENT * (other.total.queued + 1.0)
+            || other.idle_share() + SATURATED > DIFFERENT * (self.idle_share() + SATURATED)
+    }
+
+    pub fn is_saturated(&self) -> bool {
+        self.idle_share() < SATURATED && self.total.parks < SATURATED * self.total.rounds()
+    }
+
+    /// The part of their time in which the cores have nothing to do.
+    pub fn idle_share(&self) -> f64 {
+        (1.0 - (self.total.busy + self.total.waited) / self.active as f64).max(0.0)
+    }
+
+    /// Processors that no other thread wants.
+    pub fn free_processors(&self) -> f64 {
+        self.processors.unwrap_or(self.active as f64) - self.total.waited
     }
 
     pub fn is_settled(&self) -> bool {

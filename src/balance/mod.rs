@@ -10,6 +10,7 @@
 
 mod count;
 mod curve;
+mod demand;
 mod heat;
 mod load;
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Runs the policy on simulated machines, with seeded noise. `BALANCE_CASES=N` scores so many random loads on each size of machine, `BALANCE_SEEDS=N`
-//! repeats the other tests, and `--nocapture` shows the scores and every miss.
+//! repeats the other tests, `BALANCE_GRID=1` takes the whole grid of plain loads, and `--nocapture` shows the scores and every miss.
 
 use std::collections::HashMap;
 
@@ -228,8 +228,32 @@ fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
         println!(
             "{cores} cores: {unchanged}% do not change in the next 10 minutes, none more than {most_changes} times"
         );
-        assert!(early.min(late) >= 80 && unchanged >= 90 && most_changes <= 10);
+        assert!(early.min(late) >= 95 && unchanged >= 95 && most_changes <= 10);
     }
+}
+
+#[test]
+fn plain_loads_are_near_the_best_fixed_number_after_two_seconds() {
+    let shapes = [1, 4, 16, 50, 200, 2000].map(|connections| [1, 4, 16, 100].map(|pipeline| (connections, pipeline)));
+    let grid = [16, 64].into_iter().flat_map(|cores| shapes.as_flattened().iter().map(move |shape| (cores, *shape)));
+    // Difficult to hit, and quick to simulate.
+    let usual = [(16, (4, 100)), (16, (16, 1)), (64, (50, 1))];
+    let (is_whole, mut runs, mut misses) = (std::env::var("BALANCE_GRID").is_ok(), 0, 0);
+    for (cores, (connections, pipeline)) in grid.filter(|point| is_whole || usual.contains(point)) {
+        let (load, mut states) = (Workload::closed(connections, pipeline), HashMap::new());
+        let (number, best) = best(Machine::measured(cores), load);
+        for seed in seeds() {
+            let mut node = Node { states, ..Node::new(cores, 5000 + seed) };
+            node.run(load, 2_000);
+            if node.shortfall(load, &best).iter().any(|shortfall| *shortfall > 0.1) {
+                println!("miss: {} for {number} of {cores}, {connections} x {pipeline}", node.active);
+                misses += 1;
+            }
+            (runs, states) = (runs + 1, node.states);
+        }
+    }
+    println!("{misses} of {runs} runs miss");
+    assert!(misses <= runs / 200);
 }
 
 #[test]
@@ -245,10 +269,11 @@ fn cores_are_given_back_when_the_load_ends() {
 
 #[test]
 fn bursts_are_served_without_following_each() {
+    let mut states = HashMap::new();
     for (seed, (on_ms, off_ms)) in seeds().flat_map(|seed| {
         [(200, 800), (500, 500), (1_000, 1_000), (3_000, 7_000), (10_000, 20_000)].map(|times| (seed, times))
     }) {
-        let (mut node, mut rates) = (Node::new(8, seed), Vec::new());
+        let (mut node, mut rates) = (Node { states, ..Node::new(8, seed) }, Vec::new());
         while node.now_ms < TEN_MINUTES_MS {
             rates.push(node.run(Workload::open(300e3), on_ms));
             node.run(Workload::open(1e3), off_ms);
@@ -256,6 +281,7 @@ fn bursts_are_served_without_following_each() {
         let served = rates.iter().sum::<f64>() / rates.len() as f64 / 300e3;
         println!("bursts of {on_ms} ms: {served:.2} served, {} changes", node.changes);
         assert!(if on_ms < 300 { node.changes == 0 } else { served > 0.95 && node.changes <= 12 });
+        states = node.states;
     }
 }
 
