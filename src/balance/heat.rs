@@ -229,13 +229,15 @@ impl Profile {
         let pinned =
             |counts: &dyn Fn(&Pin) -> bool| pins.iter().filter(|pin| counts(pin)).map(|pin| pin.share).sum::<f64>();
         let below = |end: u16| self.below(end) - pinned(&|pin| pin.slot < end);
+        // So that no range consists of other cores' pinned slots.
+        let shortest = (pins.len() + 1).min(usize::from(SLOTS) / active) as u16;
         let (mut counts, mut start) = (vec![0; cores], 0);
         for (at, &core) in sharing.iter().enumerate() {
             let rest = &sharing[at..];
             let fair = (below(SLOTS) - below(start) + pinned(&|pin| rest.contains(&pin.core))) / rest.len() as f64;
             let wanted = below(start) + fair - pinned(&|pin| pin.core == core);
-            let end =
-                if rest.len() == 1 { SLOTS } else { nearest(start + 1, SLOTS + 1 - rest.len() as u16, wanted, below) };
+            let last = SLOTS - shortest * (rest.len() as u16 - 1);
+            let end = if rest.len() == 1 { last } else { nearest(start + shortest, last, wanted, below) };
             counts[core] = end - std::mem::replace(&mut start, end);
         }
         SlotMap::with_counts(&counts)

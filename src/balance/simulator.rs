@@ -370,6 +370,32 @@ fn two_slots_that_are_about_as_hot_do_not_take_turns() {
     assert!(node.changes <= 2, "{}", node.changes);
 }
 
+/// Counters are reset, clients come and go within a sample, and clocks disagree. The policy runs on a thread that serves.
+#[test]
+fn figures_that_make_no_sense_lead_to_valid_decisions() {
+    for seed in 0..100 * seeds().end {
+        let (mut node, dice) = (Node::new([2, 3, 16][seed as usize % 3], seed), &mut Dice::new(seed));
+        let mut figure = |most: f64| if dice.below(4) == 0 { 0.0 } else { log_uniform(dice, most / 1e4, most) };
+        let [busy, waited, executing, processors] = [(); 4].map(|()| figure(100.0));
+        let [commands, reads, hops, batches, coordinated, parks] = [(); 6].map(|()| figure(1e8));
+        let [clients, queued] = [(); 2].map(|()| figure(1e4));
+        let total =
+            CoreLoad { busy, waited, commands, executing, reads, hops, batches, coordinated, parks, clients, queued };
+        let large = (0..dice.below(4)).map(|slot| (slot as u16, dice.below(node.map.cores())));
+        node.balancer.set_large_slots(large.collect());
+        while node.now_ms < 3_000 {
+            node.now_ms += ROUND_MS;
+            let heat = (0..dice.below(200)).map(|_| ([0, 1, SLOTS - 1][dice.below(3)], 40 << dice.below(15))).collect();
+            let Node { now_ms, active, .. } = node;
+            let processors = Some(processors).filter(|_| seed % 5 > 0);
+            let sample = Sample { now_ms, elapsed_ms: ROUND_MS, active, total, processors, heat, transfers: 0 };
+            if let Some(decision) = node.balancer.decide(&sample, &node.map, node.allowed.clone()) {
+                node.carry_out(decision);
+            }
+        }
+    }
+}
+
 #[test]
 fn many_keys_move_only_for_a_lasting_load() {
     let mut node = Node { keys: 200_000_000, ..Node::new(4, 0) };
