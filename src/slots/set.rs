@@ -43,7 +43,7 @@ impl SlotSet {
     pub fn span(&self) -> Range<u16> {
         let used = || (0..SLOTS).step_by(64).zip(self.0.iter()).filter(|(_, word)| **word != 0);
         let start = used().next().map_or(0, |(first, word)| first + word.trailing_zeros() as u16);
-        start..used().last().map_or(0, |(first, word)| first + 64 - word.leading_zeros() as u16)
+        start..used().next_back().map_or(0, |(first, word)| first + 64 - word.leading_zeros() as u16)
     }
 
     /// The first slot from this one on that is not in the set, or [`SLOTS`].

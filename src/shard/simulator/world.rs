@@ -257,8 +257,9 @@ impl World {
         let counts: Vec<u16> =
             starts.zip(ends.iter().copied().chain([SLOTS])).map(|(start, end)| end - start).collect();
         let used = self.data().into_keys().map(|(_, key)| crate::slots::slot_of(key.as_bytes()));
-        let pins = used.filter_map(|slot| (dice.below(4) == 0).then(|| (slot, dice.below(self.cores.len()))));
-        let target = SlotMap::with_counts(&counts).expect("all slots").pinning(pins.take(2));
+        let chosen: Vec<u16> = used.filter(|_| dice.below(4) == 0).take(2).collect();
+        let pins = chosen.into_iter().map(|slot| (slot, dice.below(self.cores.len())));
+        let target = SlotMap::with_counts(&counts).expect("all slots").pinning(pins);
         let core = self.cores[self.any_core(dice)].clone();
         core.clone().tasks.spawn(async move { drop(move_slots(&core, &target, Need::Required).await) });
     }
