@@ -200,9 +200,11 @@ impl Profile {
     }
 
     /// The core of each large slot: its own, unless that is not active, or the slot is in use and hotter large ones overload that core already.
+    /// One that has to leave is pinned too, so that it moves once and not over every border on the way.
     fn place_large(&self, active: usize, large: &[(u16, usize)]) -> Vec<Pin> {
-        let pin = |&(slot, core): &(u16, usize)| Pin { slot, core, share: self.share(&(slot..slot + 1)) };
-        let mut pins: Vec<Pin> = large.iter().filter(|(_, core)| *core < active).map(pin).collect();
+        let pin =
+            |&(slot, core): &(u16, usize)| Pin { slot, core: core % active, share: self.share(&(slot..slot + 1)) };
+        let mut pins: Vec<Pin> = large.iter().map(pin).collect();
         pins.sort_by(|a, b| b.share.total_cmp(&a.share));
         let mut shares = vec![0.0f64; active];
         for Pin { core, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {

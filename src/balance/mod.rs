@@ -88,13 +88,16 @@ impl Balancer {
             None if least == most => None,
             None => load.and_then(|load| self.follow(&load, sample, least, most)),
         };
+        let is_disturbed = self.disturbing_slot(now_ms).is_some_and(|slot| !current.isolates(slot));
         let decision = match change {
             Some((cores, reason)) => Decision {
                 active: cores,
                 slots: self.heat.map(cores, current.cores()),
                 reason: load.map_or_else(|| reason.text().to_owned(), |load| format!("{} ({load})", reason.text())),
             },
-            None if load.is_some_and(|load| load.total.busy >= WARM) => self.heat.rebalance(sample, current)?,
+            None if load.is_some_and(|load| load.total.busy >= WARM || is_disturbed) => {
+                self.heat.rebalance(sample, current)?
+            }
             None => return None,
         };
         self.fallback.get_or_insert_with(|| (active, current.clone()));

@@ -397,6 +397,29 @@ fn figures_that_make_no_sense_lead_to_valid_decisions() {
 }
 
 #[test]
+fn a_large_slot_of_a_core_that_goes_out_of_service_moves_once() {
+    let (mut balancer, mut map, mut owners) = (Balancer::default(), SlotMap::even(8), vec![7]);
+    balancer.set_large_slots(vec![(SLOTS - 1, 7)]);
+    let target = balancer.plan(1, 8);
+    while map != target {
+        map = map.towards(&target, 1000);
+        owners.push(map.core_of(SLOTS - 1));
+    }
+    owners.dedup();
+    assert_eq!(owners, [7, 0]);
+}
+
+#[test]
+fn isolation_follows_slow_commands_to_another_slot_on_a_node_that_is_mostly_idle() {
+    let (map, _) = script(20, |second, _| {
+        let mut sample = beside_hot_slot(6, 5_000, 1);
+        sample.heat.iter_mut().filter(|(slot, _)| *slot == HOT_SLOT && second >= 10).for_each(|(slot, _)| *slot += 1);
+        sample
+    });
+    assert!(map.isolates(HOT_SLOT + 1) && !map.isolates(HOT_SLOT));
+}
+
+#[test]
 fn many_keys_move_only_for_a_lasting_load() {
     let mut node = Node { keys: 200_000_000, ..Node::new(4, 0) };
     node.run(Workload::closed(200, 1), 7_000);
