@@ -247,7 +247,8 @@ fn messages_of_one_client_keep_their_order_over_cores() {
 fn a_replica_whose_stream_waits_for_a_script_says_so() {
     let primary = Server::basalt(&["--repl-diskless-sync-delay", "0"]);
     let replica = node(2);
-    let mut conns = [replica.conn(), replica.conn()];
+    // Only the core on which the stream waits says so. Two could share the other one, while a connection that is closing still counts.
+    let mut conns = [(); 4].map(|()| replica.conn());
     conns[0].ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
     wait_until("the link is up", || info_field(&mut conns[0], "master_link_status").as_deref() == Some("up"));
     assert_eq!(conns[0].cmd("HELLO 2").get("role").expect("the field").text(), "replica");
