@@ -207,6 +207,7 @@ impl Profile {
         let mut pins: Vec<Pin> = large.iter().map(pin).collect();
         pins.sort_by(|a, b| b.share.total_cmp(&a.share));
         let mut shares = vec![0.0f64; active];
+        // A slot without samples has no more than an even share.
         for Pin { core, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {
             if shares[*core] > 0.0 && shares[*core] + *share > RELIEF / active as f64 {
                 *core = (0..active).min_by(|a, b| shares[*a].total_cmp(&shares[*b])).unwrap_or(*core);
