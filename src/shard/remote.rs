@@ -10,7 +10,6 @@ use super::limits::{
 };
 use super::transactions::cross_core::Waiter;
 use super::{Message, Notice, Shard, ShardIo, lookahead};
-use crate::base::memory;
 use crate::commands::Handler;
 use crate::journal::log::LogBlock;
 use crate::keyspace::KeyHash;
@@ -295,11 +294,10 @@ impl Shard {
     fn run_or_defer(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch, slice_end: u64) -> bool {
         self.metrics.begin_command();
         let slice_end = slice_end.max(self.metrics.command_began());
-        let bytes_before = memory::thread_bytes();
         let mut rest: Option<Box<Batch>> = None;
         self.run_each(batch, |shard, request, args, out| {
-            let is_enough = out.len() > OUTPUT_A_TURN_BYTES
-                || shard.gates.full && shard.has_filled_memory(bytes_before, request.command);
+            let is_enough =
+                out.len() > OUTPUT_A_TURN_BYTES || shard.gates.full && shard.has_filled_memory(request.command);
             if rest.is_some() || is_enough {
                 let rest = rest.get_or_insert_with(|| shard.batches.take());
                 rest.push(request.origin, request.command, args, request.slot);

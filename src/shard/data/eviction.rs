@@ -76,8 +76,10 @@ pub struct Eviction {
     pub is_on: bool,
     /// A command of this tick found memory above the limit.
     is_wanted: bool,
-    /// When `Shared::evictable` was last told of this core.
+    /// When `Shared::evictable` was last told of this core; 0 while it holds a guess.
     told_ms: u64,
+    /// This thread's memory in use when it found the node's full.
+    bytes_when_full: i64,
     /// Those that wait for it. While there are any, it is on.
     waiting: Vec<SocketId>,
 }
@@ -94,24 +96,50 @@ impl Shard {
     /// The same for anything with these flags.
     pub(in crate::shard) fn make_room_for(&mut self, flags: Flags) -> Result<(), Error> {
         // While clients are paused the data stands still, as in Redis.
-        if !self.above_limit() || self.gates.paused {
-            return Ok(());
+        let has_room = !self.above_limit() || self.gates.paused || self.evict_for_command();
+        match flags.has(Flags::DENYOOM) {
+            true if !has_room => return Err(Error::OutOfMemory),
+            true => self.expect_evictable(),
+            false => {}
         }
-        if self.data.policy.kind != PolicyKind::NoEviction {
-            self.data.eviction.is_wanted = true;
-            self.evict(EVICTIONS_A_COMMAND);
-            if !self.above_limit() {
-                return Ok(());
-            }
-            self.tell_evictable();
-            if self.can_shrink() {
-                // The rest goes beside the commands, of which the next ones may have to wait for that.
-                self.gates.full = true;
-                self.start_evicting();
-                return Ok(());
-            }
+        Ok(())
+    }
+
+    /// Whether memory is within the limit afterwards, or will be.
+    fn evict_for_command(&mut self) -> bool {
+        if self.data.policy.kind == PolicyKind::NoEviction {
+            return false;
         }
-        if flags.has(Flags::DENYOOM) { Err(Error::OutOfMemory) } else { Ok(()) }
+        self.data.eviction.is_wanted = true;
+        self.evict(EVICTIONS_A_COMMAND);
+        if !self.above_limit() {
+            return true;
+        }
+        self.tell_evictable();
+        if !self.can_shrink() {
+            return false;
+        }
+        // The rest goes beside the commands, of which the next ones may have to wait for that.
+        if !std::mem::replace(&mut self.gates.full, true) {
+            self.data.eviction.bytes_when_full = memory::thread_bytes();
+        }
+        self.start_evicting();
+        true
+    }
+
+    /// A core without evictable keys counts as having one from before the command that may create it until the end of the tick. Otherwise another core
+    /// could find the memory filled by that key, and refuse a write as nothing can go.
+    fn expect_evictable(&mut self) {
+        let evictable = &self.shared.evictable[self.id].0;
+        if evictable.load(Ordering::Relaxed) > 0 {
+            return;
+        }
+        let kind = self.data.policy.kind;
+        // Keys without a time to live must not let each other in.
+        if kind != PolicyKind::NoEviction && !(kind.is_volatile() && self.above_limit()) {
+            evictable.store(1, Ordering::Relaxed);
+            self.data.eviction.told_ms = 0;
+        }
     }
 
     /// Whether a client's command has to wait until there is memory for it: then it is to be executed again later. Only called while memory was
@@ -129,10 +157,10 @@ impl Shard {
         self.data.eviction.is_on
     }
 
-    /// Whether commands of other cores have used so much memory, since this core's own use was `bytes_before`, that the next one has to wait.
+    /// Whether commands of other cores have used so much memory, since this one found it full, that the next one has to wait.
     #[cold]
-    pub(in crate::shard) fn has_filled_memory(&mut self, bytes_before: i64, next: CommandId) -> bool {
-        let grown = memory::thread_bytes() - bytes_before;
+    pub(in crate::shard) fn has_filled_memory(&mut self, next: CommandId) -> bool {
+        let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
         let waits =
             grown > OVERSHOOT_BYTES as i64 && self.commands.get(next).flags.has(Flags::DENYOOM) && self.is_full();
         if waits {
