@@ -95,9 +95,10 @@ fn an_offset_that_would_overflow_is_ignored() {
 
 #[test]
 fn a_long_file_is_not_kept_in_memory() {
-    let bytes = command(&format!("SET a {}", "v".repeat(4000))).repeat(40_000);
-    let server = start(INCREMENT, &bytes).unwrap();
-    assert!(server.peak_rss() < bytes.len() as u64, "{} bytes at the peak", server.peak_rss());
+    let set = command(&format!("SET a {}", "v".repeat(4000)));
+    let long = set.repeat(40_000);
+    let [least, peak] = [&set, &long].map(|bytes| start(INCREMENT, bytes).unwrap().peak_rss());
+    assert!(peak < least + long.len() as u64 / 2, "{peak} bytes at the peak, {least} for one command");
 }
 
 /// The reader looks ahead in a large value, here beyond the end of the RDB data.

@@ -32,7 +32,7 @@ use crate::slots::{self, SlotMap};
 /// Commands that shards may have and not have answered. Beyond, the stream waits until half is answered.
 pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
 /// The same in bytes of the stream.
-pub const IN_FLIGHT_BYTES: usize = 32 * 1024 * 1024;
+pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of units in one message to the virtual client.
 const APPLY_BYTES: usize = 1024 * 1024;
 /// Errors of the stream that are logged one by one; of more, only the number is told, once a second.
