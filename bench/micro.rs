@@ -162,7 +162,7 @@ enum Message {
     Stop,
 }
 
-/// Executor 0 serves balls, executor 1 returns each.
+/// Executor 0 serves balls, the other one returns each.
 enum Player {
     Serving(Rally),
     Returning,
@@ -180,7 +180,7 @@ struct Rally {
 impl Rally {
     fn serve(&mut self, io: &mut Io<Message>, balls: u64) {
         self.unserved -= balls;
-        (0..balls).for_each(|_| io.post(1, Message::Ball));
+        (0..balls).for_each(|_| io.post(runtime::REPLICATION, Message::Ball));
     }
 }
 
@@ -244,7 +244,9 @@ fn rally(balls: u64, in_flight: u64) -> Duration {
         seat.serve(make, |_| {})
     };
     let executors = runtime::Choice::new(None)
-        .and_then(|driver| runtime::start(driver, &[place(0), place(1)], play))
+        .and_then(|driver| {
+            runtime::start(driver, &runtime::Cpus { shards: vec![place(0)], replication: place(1) }, play)
+        })
         .unwrap_or_else(|error| panic!("{error}"));
     let taken = taken.recv().expect("a report");
     executors.join().unwrap_or_else(|error| panic!("{error}"));

@@ -1,10 +1,10 @@
 //! The node: from a configuration to running executors.
 //!
-//! Opens the listeners, builds one shard an executor and the replication executor beside them, and waits until they end.
+//! Opens the listeners, builds one shard an executor and the replication executor beside them, starts more shards when it is asked to, and waits until all end.
 
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 
 use tracing::{error, info, warn};
 
@@ -21,10 +21,12 @@ use crate::persistence::check;
 use crate::replication::cluster::{ClusterSide, MAX_BUS_LINKS};
 use crate::replication::files::{self as data, Found};
 use crate::replication::{self, Replication};
-use crate::runtime::{self, DriverKind, Seat, files};
+use crate::runtime::{self, Cpus, DriverKind, Executors, Members, REPLICATION, Seat, files};
 use crate::sentinel;
 use crate::sentinel::driver::Watcher;
+use crate::shard::growth::{self, Newcomers, Request};
 use crate::shard::{self, InProcess, Message, Shard, ShardIo, Shared, listeners};
+use crate::slots::SlotMap;
 
 /// From this many CPUs on, the replication executor has one of its own.
 const CPUS_FOR_REPLICATION: usize = 4;
@@ -91,8 +93,8 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
         IoDriver::Epoll => Some(DriverKind::Epoll),
     });
     let driver = driver.map_err(|error| format!("{error} Or set 'io-driver' to 'auto', to serve with epoll here."))?;
-    fit_file_limit(&mut config, placement.len())?;
-    let shards = placement.len() - 1;
+    let shards = placement.shards.len();
+    fit_file_limit(&mut config, shards)?;
     info!(
         "Basalt {} starts: {shards} shard{} on {} CPUs, PID: {}",
         env!("CARGO_PKG_VERSION"),
@@ -120,8 +122,9 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
         logging::set_role(logging::Role::Sentinel);
     }
     let config = Arc::new(config);
-    let mut shared = Shared::new(shards, id, restores);
-    shared.choose_first_shards(&config);
+    let (starter, requests) = mpsc::channel();
+    let mut shared = Shared::new(shards, id, starter);
+    shared.choose_first_shards(&config, restores);
     shared.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);
@@ -130,11 +133,11 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     let beside = Arc::new(Mutex::new(Some((signals, watcher, found, cluster))));
     let seed = random_u64();
     let serve = {
-        let (shared, config) = (shared.clone(), config.clone());
+        let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
         move |seat: Seat<'_, Message>| {
             let id = seat.id();
             let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
-            if id == shards {
+            if id == REPLICATION {
                 let (signals, watcher, found, cluster) =
                     take(&beside, Option::take).expect("one executor beside the shards");
                 if let Some((machine, store)) = watcher {
@@ -150,14 +153,20 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
                 if let Some(in_process) = shared.in_process.as_ref().filter(|_| id == 0) {
                     in_process.listen(io);
                 }
-                let mut shard = Shard::new(id, shared, config, commands, seed);
+                let mut shard = Shard::new(id, shared.first_slots.copy(), shared.clone(), config, commands, seed);
+                shard.take_first_role(restores);
                 shard.change_users(io, &users, None);
                 if let Some(topology) = &topology {
                     shard.take_topology(io, topology.clone());
                 }
                 shard
             };
-            seat.serve(make, shard::start)
+            let outcome = seat.serve(make, shard::start);
+            if id == 0 {
+                // The main thread has stopped listening only if it has failed.
+                let _ = shared.starter.send(Request::End);
+            }
+            outcome
         }
     };
     let executors = runtime::start(driver, &placement, serve).map_err(|error| error.to_string())?;
@@ -177,7 +186,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     if let Some(launcher) = launcher.take() {
         launcher.ready();
     }
-    let outcome = executors.join();
+    let outcome = Node { executors, cpus, shared, commands, seed }.run(&requests);
     if let Err(error) = supervisor.stopping("Shutting down") {
         warn!("{error}");
     }
@@ -190,6 +199,55 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     }
     info!("Basalt is now ready to exit, bye bye...");
     outcome
+}
+
+/// What the main thread keeps while the executors serve. It is the one to start more of them, as it is bound to no CPU and keeps no client waiting.
+struct Node {
+    executors: Executors,
+    cpus: Vec<usize>,
+    shared: Arc<Shared>,
+    commands: Arc<Commands>,
+    seed: u64,
+}
+
+impl Node {
+    /// Returns when all executors have ended.
+    fn run(mut self, requests: &mpsc::Receiver<Request>) -> Result<(), String> {
+        for request in requests {
+            match request {
+                // Nobody waits only if the process ends.
+                Request::Start { config, members, reply } => drop(reply.send(self.start_shards(config, members))),
+                Request::Joined(executors) => self.executors.append(executors),
+                Request::End => break,
+            }
+        }
+        self.executors.join()
+    }
+
+    fn start_shards(&self, config: Arc<Config>, members: Members) -> Result<Option<Newcomers>, String> {
+        let placement = placement(&config, &self.cpus);
+        let new = members.shards()..placement.shards.len();
+        if new.is_empty() {
+            return Ok(None);
+        }
+        files::check_limit(config.maxclients, new.end).map_err(|_| {
+            let wanted = u64::from(config.maxclients) + files::reserved(new.end);
+            format!("{} shards need a limit of {wanted} open files. Raise it, or lower 'maxclients'", new.end)
+        })?;
+        listeners::check_core_ports(&config, new.clone())?;
+        let replication_cpus = config.pin.then(|| placement.replication.map_or(self.cpus.clone(), |cpu| vec![cpu]));
+        let (admissions, waits): (Vec<_>, Vec<_>) =
+            new.clone().map(|_| mpsc::channel()).map(|(admission, wait)| (admission, Mutex::new(wait))).unzip();
+        let (shared, commands, seed, waits) = (self.shared.clone(), self.commands.clone(), self.seed, Arc::new(waits));
+        let serve = move |seat: Seat<'_, Message>| {
+            let (id, slots) = (seat.id(), SlotMap::even_over(1, new.end));
+            let make = |_: &mut ShardIo| Shard::new(id, slots, shared.clone(), config.clone(), commands.clone(), seed);
+            seat.serve_if(make, |core| take(&waits[id - new.start], |wait| growth::join(core, wait)))
+        };
+        let (executors, links) =
+            self.executors.start_more(members, &placement, serve).map_err(|error| error.to_string())?;
+        Ok(Some(Newcomers { executors, links, admissions, replication_cpus }))
+    }
 }
 
 /// Opens `metrics-port`, if there is one. Its requests wait until the first shard listens to what is returned.
@@ -238,8 +296,7 @@ fn default_shards(config: &Config) -> usize {
     }
 }
 
-/// The CPU of each executor, the replication executor last; `None` leaves it to the scheduler.
-fn placement(config: &Config, cpus: &[usize]) -> Vec<Option<usize>> {
+fn placement(config: &Config, cpus: &[usize]) -> Cpus {
     let own_cpu = cpus.len() >= CPUS_FOR_REPLICATION;
     let shards = match config.shards as usize {
         // It has no keys that cores could share.
@@ -249,14 +306,15 @@ fn placement(config: &Config, cpus: &[usize]) -> Vec<Option<usize>> {
     };
     // More shards than CPUs share them, and are better left to the scheduler.
     let pinned = config.pin && shards <= cpus.len();
-    let mut placement: Vec<_> = (0..shards).map(|shard| pinned.then(|| cpus[shard])).collect();
-    placement.push(cpus.get(shards).copied().filter(|_| pinned && own_cpu));
-    placement
+    Cpus {
+        shards: (0..shards).map(|shard| pinned.then(|| cpus[shard])).collect(),
+        replication: cpus.get(shards).copied().filter(|_| pinned && own_cpu),
+    }
 }
 
 /// Raises the limit of open files to what `maxclients` needs. Where that is not allowed, `maxclients` is lowered to what is.
-fn fit_file_limit(config: &mut Config, executors: usize) -> Result<(), String> {
-    let reserved = files::reserved(executors);
+fn fit_file_limit(config: &mut Config, shards: usize) -> Result<(), String> {
+    let reserved = files::reserved(shards);
     let wanted = u64::from(config.maxclients) + reserved;
     // Few clusters need that many, so clients are not limited for their sake.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
@@ -267,7 +325,7 @@ fn fit_file_limit(config: &mut Config, executors: usize) -> Result<(), String> {
     }
     if limit <= reserved {
         return Err(format!(
-            "The limit of open files is {limit}, too low for {executors} executors. Raise it to at least {wanted}: \
+            "The limit of open files is {limit}, too low for {shards} shards. Raise it to at least {wanted}: \
              'ulimit -n {wanted}', or LimitNOFILE={wanted} in a systemd unit."
         ));
     }

@@ -29,7 +29,7 @@ pub(super) const MAX_HZ: u32 = 500;
 pub(super) const MIN_BACKLOG_BYTES: u64 = 16 << 10;
 
 /// Far more shards than any machine has CPUs, within the 16384 slots that they share.
-const MAX_SHARDS: i64 = 1024;
+pub const MAX_SHARDS: i64 = 1024;
 const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
 pub const BUS_PORT_OFFSET: u16 = 10_000;
 const MIN_BUFFER_LIMIT: u64 = 1 << 20;
@@ -114,7 +114,7 @@ macro_rules! directives {
 }
 
 directives! {
-    /// The most cores that serve, one shard each; 0 is one less than there are CPUs for the process, by its affinity mask and its control group, and one at least; of two CPUs both, if shards follow the load. At run time no more than at the start.
+    /// The most cores that serve, one shard each; 0 is one less than there are CPUs for the process, by its affinity mask and its control group, and one at least; of two CPUs both, if shards follow the load.
     shards: u32 = ("shards", [], Kind::Number { min: 0, max: MAX_SHARDS }, "0", Runtime, Threads),
     /// How many of the shards serve; 0 leaves that to `shards-balance`.
     shards_active: u32 = ("shards-active", [], Kind::Number { min: 0, max: MAX_SHARDS }, "0", Runtime, Threads),

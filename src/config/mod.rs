@@ -33,7 +33,7 @@ mod tests;
 mod tls;
 mod values;
 
-pub use directives::{BUS_PORT_OFFSET, Config, Origin};
+pub use directives::{BUS_PORT_OFFSET, Config, MAX_SHARDS, Origin};
 pub use events::KeyspaceEvents;
 pub use fields::{
     AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, IoDriver, LogLevel,

@@ -5,6 +5,8 @@
 //! - a topic's count of this core is the number of its subscribers here
 //! - no topic is without any count above zero, and no client without a subscription is known
 
+use std::iter;
+
 use bytes::Bytes;
 use hashbrown::HashMap;
 
@@ -19,6 +21,10 @@ pub enum Kind {
     Pattern,
     /// A channel of its own name space, which no pattern reaches.
     ShardChannel,
+}
+
+impl Kind {
+    pub const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
 }
 
 /// One subscriber more or less on another core.
@@ -139,6 +145,16 @@ impl Registry {
         }
     }
 
+    /// There are more cores, which have no subscribers.
+    pub fn set_cores(&mut self, cores: usize) {
+        self.cores = cores;
+        for topic in
+            [&mut self.channels, &mut self.patterns, &mut self.shard_channels].into_iter().flat_map(Topics::values_mut)
+        {
+            topic.counts = topic.counts.iter().copied().chain(iter::repeat(0)).take(cores).collect();
+        }
+    }
+
     fn topics(&self, kind: Kind) -> &Topics {
         match kind {
             Kind::Channel => &self.channels,
@@ -187,7 +203,7 @@ impl Registry {
     pub fn leave(&mut self, client: SocketId) -> Vec<(Kind, Bytes)> {
         let Some(subscriptions) = self.clients.remove(&client) else { return Vec::new() };
         let mut left = Vec::with_capacity(subscriptions.counts().total());
-        for kind in [Kind::Channel, Kind::Pattern, Kind::ShardChannel] {
+        for kind in Kind::ALL {
             for (name, number) in subscriptions.of(kind) {
                 self.remove_subscriber(kind, name, *number);
                 left.push((kind, name.clone()));
@@ -224,6 +240,11 @@ impl Registry {
         let mut names: Vec<_> = subscriptions.of(kind).iter().collect();
         names.sort_unstable_by_key(|(_, number)| **number);
         names.into_iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    /// What the clients of this core are subscribed to: each name as often as it has subscribers here.
+    pub fn all_subscriptions(&self, kind: Kind) -> impl Iterator<Item = &Bytes> {
+        self.clients.values().flat_map(move |subscriptions| subscriptions.of(kind).keys())
     }
 
     /// How many clients of this core are subscribed to anything.

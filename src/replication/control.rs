@@ -4,6 +4,7 @@ use super::Replication;
 use super::primary::io::Waiting;
 use super::replica::late_reads::Late;
 use crate::commands::Error;
+use crate::runtime;
 use crate::shard::control::{Control, Durability};
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
@@ -78,6 +79,12 @@ impl Replication {
                 if let Some(cluster) = &mut self.cluster {
                     cluster.announce_cores(&self.config, &slots);
                 }
+                answer.send(io, ());
+            }
+            Control::AddShards { links, slots, cpus, answer } => {
+                io.add_links(links);
+                self.take_slots(&slots);
+                cpus.inspect(|cpus| runtime::bind_to(cpus));
                 answer.send(io, ());
             }
             Control::ResumeStream(answer) => self.resume_stream(io, answer),

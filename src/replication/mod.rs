@@ -133,7 +133,7 @@ impl Replication {
         cluster: Option<Box<ClusterSide>>,
     ) -> Replication {
         io.watch(SIGNALS, signals.fd());
-        let primary = PrimarySide::new(&config, shared.replication_id.clone(), shared.shards());
+        let primary = PrimarySide::new(&config, shared.replication_id.clone());
         let replica = ReplicaSide::new(Applier::new(commands.clone(), shared.first_slots.copy()));
         let mut replication = Replication {
             primary,
@@ -170,7 +170,7 @@ impl Replication {
 
     /// Takes over a changed configuration.
     pub fn set_config(&mut self, io: &mut ShardIo, config: Arc<Config>) {
-        self.primary.set_config(&config, self.shared.shards());
+        self.primary.set_config(&config);
         if let Some(cluster) = &mut self.cluster {
             cluster.configure(&config);
         }
@@ -263,7 +263,7 @@ impl Replication {
     }
 
     fn order_all(&self, io: &mut ShardIo, order: impl Fn() -> Order) {
-        (0..self.shared.shards()).for_each(|shard| io.post(shard, Message::Order(order())));
+        (0..io.shards()).for_each(|shard| io.post(shard, Message::Order(order())));
     }
 
     /// The present moment has come ten times a second.

@@ -3,16 +3,19 @@
 /// Descriptors beside those of clients and executors, as many as Redis keeps: listeners, files, what a library opens for a moment.
 const RESERVED_FILES: u64 = 32;
 
-/// How many of that many clients the limit of open files lets in, after it was raised as far as allowed.
-pub fn clients_served(maxclients: u32, executors: usize) -> u32 {
-    let reserved = reserved(executors);
+/// Raises the limit of open files to what so many clients need beside so many shards. The error is for whoever has asked for them.
+pub fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
+    let reserved = reserved(shards);
     let served = raise_limit(u64::from(maxclients) + reserved).saturating_sub(reserved);
-    maxclients.min(u32::try_from(served).unwrap_or(u32::MAX))
+    if served >= maxclients.into() {
+        return Ok(());
+    }
+    Err(format!("The operating system is not able to handle the specified number of clients, try with {served}"))
 }
 
-/// Descriptors that are not for clients.
-pub fn reserved(executors: usize) -> u64 {
-    RESERVED_FILES + executors as u64 * super::FILES_AN_EXECUTOR
+/// Descriptors that are not for clients, with so many shards and the replication executor.
+pub fn reserved(shards: usize) -> u64 {
+    RESERVED_FILES + (shards as u64 + 1) * super::FILES_AN_EXECUTOR
 }
 
 /// Raises the limit of open files to `wanted` as far as allowed; the limit that then holds.

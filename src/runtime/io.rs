@@ -16,12 +16,12 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
-use super::ExecutorId;
 use super::descriptor::unread_bytes;
 use super::limits::SHARED_BUFFER_BYTES;
-use super::mailbox::Mailboxes;
+use super::mailbox::{Links, Mailboxes, Members};
 use super::ring::{self, Ring, Wait};
 use super::transport::{Detached, Layer, Transport};
+use super::{ExecutorId, REPLICATION};
 use crate::resp::Out;
 use driver::Driver;
 pub(super) use driver::{Buffers, Completed};
@@ -190,17 +190,17 @@ pub struct Io<M> {
 impl<M> Io<M> {
     /// The I/O of this thread, and where it receives.
     pub(super) fn new(kind: DriverKind, mailboxes: Mailboxes<M>) -> io::Result<(Io<M>, Buffers)> {
-        let (own, event_fds) = (mailboxes.id(), mailboxes.event_fds());
+        let event_fd = mailboxes.event_fd();
         let (kernel, buffers) = match kind {
             DriverKind::IoUring => {
                 let ring = Ring::new()?;
                 let buffers = Buffers::Provided(ring::Buffers::register(&ring)?);
                 mailboxes.announce(ring.fd());
-                (Kernel::Uring(Uring::new(ring, own, event_fds)), buffers)
+                (Kernel::Uring(Uring::new(ring, event_fd)), buffers)
             }
             DriverKind::Epoll => {
                 let buffer = vec![0; SHARED_BUFFER_BYTES].into_boxed_slice();
-                (Kernel::Epoll(Epoll::new(own, event_fds)?), Buffers::One(buffer))
+                (Kernel::Epoll(Epoll::new(event_fd)?), Buffers::One(buffer))
             }
         };
         let io = Io {
@@ -226,11 +226,6 @@ impl<M> Io<M> {
             Kernel::Uring(_) => DriverKind::IoUring,
             Kernel::Epoll(_) => DriverKind::Epoll,
         }
-    }
-
-    /// This executor.
-    pub fn executor(&self) -> ExecutorId {
-        self.mailboxes.id()
     }
 
     // Listeners and other descriptors
@@ -468,9 +463,24 @@ impl<M> Io<M> {
         self.mailboxes.id()
     }
 
-    /// How many executors there are.
-    pub fn executors(&self) -> usize {
-        self.mailboxes.count()
+    /// How many shards this executor has links to, itself included.
+    pub fn shards(&self) -> usize {
+        self.mailboxes.shards()
+    }
+
+    /// The replication executor, then the shards.
+    pub fn executors(&self) -> impl Iterator<Item = ExecutorId> + use<M> {
+        std::iter::once(REPLICATION).chain(0..self.shards())
+    }
+
+    /// What [`Executors::start_more`](super::Executors::start_more) needs to know of them.
+    pub fn members(&self) -> Members {
+        self.mailboxes.members()
+    }
+
+    /// There are more shards from now on.
+    pub fn add_links(&mut self, links: Links<M>) {
+        self.mailboxes.add_links(links);
     }
 
     /// Whether messages wait for room in the mailbox of an executor that still runs.
@@ -481,9 +491,9 @@ impl<M> Io<M> {
     /// Lets the messages leave that were posted, ahead of what is sent from here on.
     pub fn flush_messages(&mut self) {
         let Io { kernel, mailboxes, counters, .. } = self;
-        mailboxes.flush(|to, ring| {
+        mailboxes.flush(|event_fd, ring| {
             counters.wake_ups_sent += 1;
-            ask!(&mut *kernel, driver => driver.wake(to, ring));
+            ask!(&mut *kernel, driver => driver.wake(event_fd, ring));
         });
     }
 

@@ -12,7 +12,7 @@ use crate::resp::Out;
 
 /// An executor's end of a connection, with a receive under way, and the peer's.
 fn receiving(kind: DriverKind) -> (Io<()>, Buffers, SocketId, UnixStream) {
-    let mailboxes = mailbox::mesh(1).expect("a mailbox").remove(0);
+    let mailboxes = mailbox::mesh(0).expect("a mailbox").remove(0);
     let (mut io, buffers) = Io::new(kind, mailboxes).expect("a driver");
     let (own, peer) = UnixStream::pair().expect("a pair");
     peer.set_nonblocking(true).expect("a socket");
@@ -49,11 +49,11 @@ fn the_end_of_a_quiet_send_is_urgent_only_if_somebody_waits() {
 
 #[test]
 fn nobody_waits_for_room_at_an_executor_that_has_ended() {
-    let mesh = mailbox::mesh::<usize>(2).expect("mailboxes");
+    let mesh = mailbox::mesh::<usize>(1).expect("mailboxes");
     let mut made = mesh.into_iter().map(|mailboxes| Io::new(DriverKind::Epoll, mailboxes).expect("a driver"));
     let (mut ending, mut buffers) = made.next().expect("the first");
     let (mut other, _) = made.next().expect("the second");
-    (0..=MAILBOX_MESSAGES).for_each(|message| other.post(ending.executor(), message));
+    (0..=MAILBOX_MESSAGES).for_each(|message| other.post(ending.id(), message));
     other.flush_messages();
     assert!(other.messages_held());
     ending.wind_up(&mut buffers).expect("the kernel");
@@ -65,7 +65,7 @@ fn nobody_waits_for_room_at_an_executor_that_has_ended() {
 fn what_was_sent_last_leaves_whole() {
     const BYTES: usize = 3 * SEND_BYTES;
     for kind in drivers() {
-        let mailboxes = mailbox::mesh(1).expect("a mailbox").remove(0);
+        let mailboxes = mailbox::mesh(0).expect("a mailbox").remove(0);
         let (mut io, mut buffers) = Io::<()>::new(kind, mailboxes).expect("a driver");
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let mut peer = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");

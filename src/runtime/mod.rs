@@ -37,11 +37,15 @@ mod worker;
 
 pub use descriptor::unread_bytes;
 pub use io::{DriverKind, Event, Io, IoCounters, SocketId};
+pub use mailbox::{Links, Members};
 pub use reactor::{Core, Service};
 pub use signal::Signal;
-pub use start::{Choice, Executors, FILES_AN_EXECUTOR, Seat, StartError, available_cpus, start};
+pub use start::{Choice, Cpus, Executors, FILES_AN_EXECUTOR, Seat, StartError, available_cpus, bind_to, start};
 pub use transport::{Detached, Progress, Transport};
 pub use worker::Worker;
 
-/// Which executor: shards count from 0, the replication executor comes behind them.
+/// Which executor: shards count from 0.
 pub type ExecutorId = usize;
+
+/// The one executor beside the shards. In a Sentinel it watches the nodes.
+pub const REPLICATION: ExecutorId = usize::MAX;

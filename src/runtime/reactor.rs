@@ -148,8 +148,8 @@ pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut tell:
 }
 
 fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
-    // What the last one brings of a primary's stream comes before the commands of clients that have waited for it on other cores.
-    for from in (0..io.executors()).rev() {
+    // What the replication executor brings of a primary's stream comes before the commands of clients that have waited for it on other cores.
+    for from in io.executors() {
         // Not what comes meanwhile: a sender may have to hear first what this tick has to say, say that a client does not read.
         for _ in 0..io.mailboxes.waiting_from(from).min(MESSAGES_A_TICK) {
             let Some(message) = io.mailboxes.take(from) else { break };

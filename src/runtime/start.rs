@@ -13,11 +13,11 @@ use glommio::{ExecutorJoinHandle, GlommioError, LocalExecutorBuilder, Placement}
 use tracing::{info, warn};
 
 use super::io::{Buffers, DriverKind, Io};
-use super::mailbox::{self, Mailboxes};
+use super::mailbox::{Links, Mailboxes, Members};
 use super::reactor::{self, Core, Service};
 use super::ring::Ring;
 use super::task::Tasks;
-use super::{ExecutorId, slice};
+use super::{ExecutorId, REPLICATION, slice};
 use crate::base::clock;
 
 /// Why the executors could not be started, and what to do about it.
@@ -171,9 +171,7 @@ impl Thread {
             DriverKind::Epoll => thread::Builder::new()
                 .name(name.to_owned())
                 .spawn(move || {
-                    if let Some(Err(error)) = cpu.map(bind_to) {
-                        warn!("An executor cannot be bound to its CPU, the kernel chooses: {error}");
-                    }
+                    cpu.inspect(|cpu| bind_to(&[*cpu]));
                     run()
                 })
                 .map(Thread::Plain)
@@ -191,24 +189,50 @@ impl Thread {
     }
 }
 
-/// Binds this thread to a CPU.
-fn bind_to(cpu: usize) -> io::Result<()> {
-    // SAFETY: an all-zero set is a valid one; the number comes from such a set, so it is below its size. The kernel reads it only.
+/// Binds this thread to some of the [`available_cpus`].
+pub fn bind_to(cpus: &[usize]) {
+    // SAFETY: an all-zero set is a valid one, and `CPU_SET` checks its index. The kernel reads the set only.
     let result = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::CPU_SET(cpu, &mut set);
+        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
         libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set)
     };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result != 0 {
+        warn!("An executor cannot be bound to its CPU: {}", io::Error::last_os_error());
+    }
 }
 
-/// The running executors.
-pub struct Executors(Vec<Thread>);
+/// The threads of executors. They are detached when this is dropped.
+pub struct Executors {
+    kind: DriverKind,
+    threads: Vec<Thread>,
+}
+
+/// The CPU of each executor; `None` leaves it to the scheduler.
+pub struct Cpus {
+    pub shards: Vec<Option<usize>>,
+    pub replication: Option<usize>,
+}
 
 impl Executors {
+    /// Starts the shards of `cpus` that are not among `members`, as [`start`] does. Also returns the links to them for each member, in the order of
+    /// [`Io::executors`].
+    pub fn start_more<M: Send + 'static>(
+        &self,
+        members: Members,
+        cpus: &Cpus,
+        run: impl Fn(Seat<'_, M>) -> io::Result<()> + Clone + Send + 'static,
+    ) -> Result<(Executors, Vec<Links<M>>), StartError> {
+        start_with(self.kind, members, cpus, run)
+    }
+
+    pub fn append(&mut self, more: Executors) {
+        self.threads.extend(more.threads);
+    }
+
     /// Waits until all have ended.
     pub fn join(self) -> Result<(), String> {
-        for thread in self.0 {
+        for thread in self.threads {
             let outcome = thread.join().map_err(|error| error.to_string())?;
             outcome.map_err(|error| format!("An executor has ended: {error}"))?;
         }
@@ -236,34 +260,44 @@ impl<M> Seat<'_, M> {
         self.io.id()
     }
 
-    /// Makes the service and runs it until it stops. `started` is called once it is there, and may spawn tasks; nobody serves before all services are
-    /// there.
+    /// Makes the service and runs it until it stops. `started` is called once all services are there, and may spawn tasks.
     pub fn serve<S: Service<Message = M>>(
-        mut self,
+        self,
         make: impl FnOnce(&mut Io<M>) -> S,
         started: impl FnOnce(&Rc<Core<S>>),
     ) -> io::Result<()> {
+        self.serve_if(make, |core| {
+            started(core);
+            true
+        })
+    }
+
+    /// The same, but `started` may block, and the executor ends at once if it returns false.
+    pub fn serve_if<S: Service<Message = M>>(
+        mut self,
+        make: impl FnOnce(&mut Io<M>) -> S,
+        started: impl FnOnce(&Rc<Core<S>>) -> bool,
+    ) -> io::Result<()> {
         let service = RefCell::new(make(&mut self.io));
         let core = Rc::new(Core { service, io: RefCell::new(self.io), tasks: Tasks::default() });
-        started(&core);
         self.all_made.wait();
-        reactor::run(core, self.buffers)
+        if started(&core) { reactor::run(core, self.buffers) } else { Ok(()) }
     }
 }
 
-/// Starts one executor for each entry of `cpus` (pinned to it, or free). On its thread `run` takes the seat, with the service that is to serve there.
-/// Returns when every one of them serves.
+/// Starts the executors of `cpus`. On its thread `run` takes the seat, with the service that is to serve there.
+/// Returns when all services are there.
 pub fn start<M: Send + 'static>(
     mut choice: Choice,
-    cpus: &[Option<usize>],
+    cpus: &Cpus,
     run: impl Fn(Seat<'_, M>) -> io::Result<()> + Clone + Send + 'static,
 ) -> Result<Executors, StartError> {
     clock::TickRate::measure();
-    let executors = match start_with(choice.kind, cpus, run.clone()) {
+    let (executors, _) = match start_with(choice.kind, Members::default(), cpus, run.clone()) {
         // One ring was allowed, so many are not.
         Err(why) if choice.free && choice.kind == DriverKind::IoUring => {
             choice = Choice::instead(why);
-            start_with(choice.kind, cpus, run)
+            start_with(choice.kind, Members::default(), cpus, run)
         }
         executors => executors,
     }?;
@@ -276,29 +310,36 @@ pub fn start<M: Send + 'static>(
 
 fn start_with<M: Send + 'static>(
     kind: DriverKind,
-    cpus: &[Option<usize>],
+    members: Members,
+    cpus: &Cpus,
     run: impl Fn(Seat<'_, M>) -> io::Result<()> + Clone + Send + 'static,
-) -> Result<Executors, StartError> {
-    let mesh = mailbox::mesh::<M>(cpus.len())
+) -> Result<(Executors, Vec<Links<M>>), StartError> {
+    let (links, ends) = members
+        .extend(cpus.shards.len())
         .map_err(|error| StartError::Other { what: "eventfd", error: error.to_string() })?;
     let (ready, reports) = mpsc::channel();
     // No service is made before all drivers are there; an executor whose signal is dropped ends.
     let mut signals = Vec::new();
-    let all_made = Arc::new(Barrier::new(cpus.len() + 1));
+    let all_made = Arc::new(Barrier::new(ends.len() + 1));
     let mut threads = Vec::new();
-    for (mailboxes, cpu) in mesh.into_iter().zip(cpus) {
+    for (at, mailboxes) in ends.into_iter().enumerate() {
         let (run, ready, all_made) = (run.clone(), ready.clone(), all_made.clone());
         let (signal, go) = mpsc::channel();
         signals.push(signal);
-        let name = format!("basalt-{}", mailboxes.id());
-        let serve = move || serve(kind, mailboxes, run, ready, go, &all_made);
-        threads.push(Thread::start(kind, &name, *cpu, serve)?);
+        let (name, cpu) = match mailboxes.id() {
+            REPLICATION => ("basalt-repl".to_owned(), cpus.replication),
+            shard => (format!("basalt-{shard}"), cpus.shards[shard]),
+        };
+        // Nobody listens only if the starter has given up already.
+        let report = move |made| drop(ready.send((at, made)));
+        let serve = move || serve(kind, mailboxes, run, report, go, &all_made);
+        threads.push(Thread::start(kind, &name, cpu, serve)?);
     }
     drop(ready);
-    let mut reported = vec![false; cpus.len()];
-    for _ in cpus {
+    let mut reported = vec![false; threads.len()];
+    for _ in 0..threads.len() {
         match reports.recv() {
-            Ok((id, Ok(()))) => reported[id] = true,
+            Ok((at, Ok(()))) => reported[at] = true,
             Ok((_, Err(error))) if kind == DriverKind::IoUring => return Err(ring_error("io_uring", error)),
             Ok((_, Err(error))) => return Err(StartError::Other { what: "epoll", error: error.to_string() }),
             // Some thread has ended without a report: its executor could not be made.
@@ -310,7 +351,7 @@ fn start_with<M: Send + 'static>(
         let _ = signal.send(());
     }
     all_made.wait();
-    Ok(Executors(threads))
+    Ok((Executors { kind, threads }, links))
 }
 
 /// Why an executor that has not reported could not be made.
@@ -333,33 +374,30 @@ fn serve<M: Send + 'static>(
     kind: DriverKind,
     mailboxes: Mailboxes<M>,
     run: impl Fn(Seat<'_, M>) -> io::Result<()>,
-    ready: mpsc::Sender<(ExecutorId, io::Result<()>)>,
+    report: impl FnOnce(io::Result<()>),
     go: mpsc::Receiver<()>,
     all_made: &Barrier,
 ) -> io::Result<()> {
-    let id = mailboxes.id();
     if let Err(error) = slice::set(slice::Work::Serving) {
         // A sandbox may forbid it, and all it would do is to shorten waits.
-        tracing::debug!("sched_setattr for executor {id}: {error}");
+        tracing::debug!("sched_setattr for an executor: {error}");
     }
     let (io, buffers) = match Io::new(kind, mailboxes) {
         Ok(made) => made,
         Err(error) => {
-            // Nobody listens only if the starter has given up already.
-            let _ = ready.send((id, Err(error)));
+            report(Err(error));
             return Ok(());
         }
     };
-    let _ = ready.send((id, Ok(())));
-    // The starter waits until every sender has reported or is gone.
-    drop(ready);
+    report(Ok(()));
     if go.recv().is_err() {
         return Ok(());
     }
     let ended = run(Seat { io, buffers, all_made });
     if let Err(error) = &ended {
         // Half a node is worse than none, and those that still run would wait for this one's answers for ever.
-        tracing::error!("{} failed on executor {id}, the process ends: {error}", kind.name());
+        let thread = thread::current();
+        tracing::error!("{} failed on {}, the process ends: {error}", kind.name(), thread.name().unwrap_or_default());
         std::process::abort();
     }
     ended

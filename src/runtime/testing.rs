@@ -13,9 +13,9 @@ use super::{ExecutorId, mailbox};
 use crate::resp::{Attachment, Draws, Pool, Proto};
 use crate::types::dice::Dice;
 
-/// The I/O of executors that reach each other. None of them ever sleeps.
-pub fn mesh<M>(count: usize) -> io::Result<Vec<Io<M>>> {
-    let ends = mailbox::mesh(count)?;
+/// The I/O of the replication executor and of so many shards, which reach each other. None of them ever sleeps.
+pub fn mesh<M>(shards: usize) -> io::Result<Vec<Io<M>>> {
+    let ends = mailbox::mesh(shards)?;
     ends.into_iter().map(|mailboxes| Ok(Io::new(DriverKind::Epoll, mailboxes)?.0)).collect()
 }
 
@@ -30,7 +30,7 @@ pub fn take<M>(io: &mut Io<M>, from: ExecutorId) -> Option<M> {
 
 /// Whether a message of anybody has arrived.
 pub fn has_mail<M>(io: &Io<M>) -> bool {
-    (0..io.executors()).any(|from| io.mailboxes.waiting_from(from) > 0)
+    io.executors().any(|from| io.mailboxes.waiting_from(from) > 0)
 }
 
 /// Sends what was posted.
@@ -56,7 +56,7 @@ pub struct Lone {
 
 impl Lone {
     pub fn new(kind: DriverKind) -> io::Result<Lone> {
-        let (io, buffers) = Io::new(kind, mailbox::mesh(1)?.remove(0))?;
+        let (io, buffers) = Io::new(kind, mailbox::mesh(0)?.remove(0))?;
         Ok(Lone { io, buffers })
     }
 

@@ -178,9 +178,7 @@ impl Shard {
             let names = self.pubsub.registry.subscriptions(kind, client.socket);
             names.iter().any(|name| !new.may_stay_subscribed(kind, name))
         };
-        client.subscribed
-            && !Rc::ptr_eq(old, new)
-            && [Kind::Channel, Kind::Pattern, Kind::ShardChannel].into_iter().any(loses)
+        client.subscribed && !Rc::ptr_eq(old, new) && Kind::ALL.into_iter().any(loses)
     }
 
     /// A new `requirepass` replaces the passwords of the default user.

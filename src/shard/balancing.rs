@@ -18,8 +18,8 @@ use super::fanout::{ask, on_all};
 use super::limits::WEIGHED_A_ROUND;
 use super::processors::Gauge;
 use super::role::Role;
-use super::slot_moves::{Need, find_large_slots, move_slots};
-use super::{Shard, ShardIo, Shared};
+use super::slot_moves::{Need, add_shards, find_large_slots, move_slots};
+use super::{Shard, ShardIo, Shared, configuration};
 use crate::balance::{Balancer, CoreLoad, Decision, Sample, WARM};
 use crate::base::random::random_u64;
 use crate::base::sys;
@@ -58,7 +58,8 @@ pub struct Balancing {
     /// The scheduler's figures of this thread, opened by the first measurement. Not every kernel has them.
     schedstat: Option<Option<File>>,
     last: Reading,
-    /// Kept by the first shard.
+    /// Kept by the first shard: whether its task runs, and what that has done.
+    is_started: bool,
     pub info: BalanceInfo,
 }
 
@@ -115,7 +116,7 @@ impl Shard {
 
     /// The clients that were in use within this time, and those that wait for a core now. Extrapolated from about [`WEIGHED_A_ROUND`] of them.
     fn count_clients(&self, within: Duration) -> (f64, f64) {
-        let stride = 1 + self.shared.clients[self.id].0.load(Ordering::Relaxed) / WEIGHED_A_ROUND;
+        let stride = 1 + self.shared.of(self.id).clients.load(Ordering::Relaxed) / WEIGHED_A_ROUND;
         let since_ms = self.now_ms.saturating_sub(within.as_millis() as u64);
         let (mut in_use, mut queued) = (0, 0);
         for Connection { client, .. } in self.clients.every(stride) {
@@ -153,8 +154,15 @@ struct Driver {
     large_slots_ms: u64,
 }
 
+/// Starts the task unless it runs. A node that has never been given a second shard has none.
+pub fn start(core: &Rc<Core<Shard>>) {
+    if !core.with(|shard, _| std::mem::replace(&mut shard.balancing.is_started, true)) {
+        core.tasks.spawn(follow_load(core.clone()));
+    }
+}
+
 /// Runs as long as the node does.
-pub async fn follow_load(core: Rc<Core<Shard>>) {
+async fn follow_load(core: Rc<Core<Shard>>) {
     let (shared, mode) = core.with(|shard, _| (shard.shared.clone(), shard.config.balance()));
     let mut driver = Driver {
         core,
@@ -174,12 +182,15 @@ pub async fn follow_load(core: Rc<Core<Shard>>) {
 
 impl Driver {
     async fn round(&mut self) {
-        let config = self.core.with(|shard, _| shard.config.clone());
-        let (allowed, active) = (config.active_shards(self.shared.shards()), self.shared.active_shards());
         let measured = self.measured.take();
         if self.core.with(|shard, _| shard.data.is_loading() || shard.role() == Role::Restoring) {
             return;
         }
+        if self.core.with(|shard, _| shard.newcomers.is_some()) {
+            return self.add_shards().await;
+        }
+        let config = self.core.with(|shard, _| shard.config.clone());
+        let (allowed, active) = (config.active_shards(self.shards()), self.shared.active_shards());
         let is_turned_off =
             std::mem::replace(&mut self.mode, config.balance()) != Balance::No && self.mode == Balance::No;
         if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
@@ -189,7 +200,7 @@ impl Driver {
             if self.mode == Balance::Yes {
                 self.update_large_slots().await;
             }
-            let slots = self.balancer.plan(active, self.shared.shards());
+            let slots = self.balancer.plan(active, self.shards());
             let decision = Decision { active, slots, reason: "the configuration has changed".into() };
             self.is_unfinished = !self.carry_out(decision, Need::Required).await;
             return;
@@ -218,6 +229,28 @@ impl Driver {
                 }
             }
         }
+    }
+
+    async fn add_shards(&mut self) {
+        let before = self.shards();
+        match add_shards(&self.core).await {
+            Ok(()) => {
+                self.balancer = Balancer::default();
+                configuration::complete_listeners(&self.core).await;
+                info!("The node has {} shards now, {before} before", self.shards());
+            }
+            Err(error) => {
+                self.report(
+                    format!("{before} to more shards put off: {}", String::from_utf8_lossy(error.message())),
+                    false,
+                );
+                self.core.tasks.sleep(RETRY).await;
+            }
+        }
+    }
+
+    fn shards(&self) -> usize {
+        self.core.with(|shard, _| shard.shards())
     }
 
     fn now_ms(&self) -> u64 {
@@ -269,7 +302,7 @@ impl Driver {
         }
         if is_outdated || decision.active < needed {
             decision.active = decision.active.max(needed);
-            decision.slots = self.balancer.plan(decision.active, self.shared.shards());
+            decision.slots = self.balancer.plan(decision.active, self.shards());
         }
         if decision.active == self.shared.active_shards() && self.core.with(|shard, _| shard.slots == decision.slots) {
             return self.balancer.refused();
@@ -303,12 +336,17 @@ impl Driver {
                 format!("{before} to {active} active shards put off: {}", String::from_utf8_lossy(error.message()))
             }
         };
+        let with_slots = self.core.with(|shard, _| shard.slots.cores_in_use());
+        self.shared.active.store(if outcome.is_ok() { active } else { before.max(with_slots) }, Ordering::Relaxed);
+        self.report(text, outcome.is_ok());
+    }
+
+    /// What is put off again and again is in the log once.
+    fn report(&self, text: String, is_done: bool) {
         self.core.with(|shard, _| {
-            let with_slots = shard.slots.cores_in_use();
-            self.shared.active.store(if outcome.is_ok() { active } else { before.max(with_slots) }, Ordering::Relaxed);
             let info = &mut shard.balancing.info;
-            *if outcome.is_ok() { &mut info.changes } else { &mut info.put_off } += 1;
-            if outcome.is_ok() || text != info.last {
+            *if is_done { &mut info.changes } else { &mut info.put_off } += 1;
+            if is_done || text != info.last {
                 info!("Rebalancing from {text}");
             }
             info.last = text;
@@ -338,12 +376,12 @@ impl Driver {
             *busy = 1.0;
         }
         let busy: Arc<[f64]> = busy.into();
-        let has_clients = |id: &usize| self.shared.clients[*id].0.load(Ordering::Relaxed) > 0;
+        let has_clients = |id: &usize| self.shared.of(*id).clients.load(Ordering::Relaxed) > 0;
         let tell = |id| {
             let busy = busy.clone();
             ask(&self.core, id, move |shard, io| shard.balance_connections(io, &busy))
         };
-        for told in (first..self.shared.shards()).filter(has_clients).map(tell).collect::<Vec<_>>() {
+        for told in (first..self.shards()).filter(has_clients).map(tell).collect::<Vec<_>>() {
             told.await;
         }
     }
@@ -353,7 +391,7 @@ impl Driver {
         let active = self.shared.active_shards();
         let any_core = || random_u64() as usize % active;
         let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_core()));
-        let slots = SlotMap::even_over(1 + any_core(), self.shared.shards()).pinning(pins);
+        let slots = SlotMap::even_over(1 + any_core(), self.shards()).pinning(pins);
         self.carry_out(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
         on_all(&self.core, |shard, io| shard.shuffle_connections(io)).await;
     }

@@ -12,14 +12,15 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use tracing::{info, warn};
 
 use super::control::Control;
 use super::fanout::{ask, ask_replication, ask_task, on_all};
+use super::growth::{self, Newcomers};
+use super::limits::THREAD_POLL;
 use super::listeners::{self, Listeners, NewListeners};
-use super::{Shard, ShardIo};
+use super::{Shard, ShardIo, balancing};
 use crate::acl;
 use crate::base::memory;
 use crate::config::table::{self, Feature};
@@ -30,8 +31,6 @@ use crate::runtime::task::{Receiver, Sender, Tasks};
 use crate::runtime::{Core, files};
 
 const ENDING: &str = "ERR server is shutting down";
-/// How often the thread that loads certificates is asked whether it has finished.
-const LOAD_POLL: Duration = Duration::from_millis(1);
 
 /// Who changes the configuration, and who waits to. Each is a client's command or a change of role, so their number is bounded.
 #[derive(Default)]
@@ -87,12 +86,14 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
         let current = core.with(|shard, _| shard.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
-        let started = core.with(|shard, _| shard.shared.shards());
-        if is_changed("shards") && new.shards as usize > started {
-            return Err(failure("shards", &format!("the process was started with {started}; more need a restart")));
-        }
+        let (shards, waiting) = core.with(|shard, _| (shard.shards(), shard.newcomers.as_ref().map(Newcomers::shards)));
+        let newcomers = match is_changed("shards") {
+            true => growth::start(&core, &new).await.map_err(|reason| failure("shards", &reason))?,
+            false => None,
+        };
         if is_changed("maxclients") {
-            check_file_limit(&core, &new)?;
+            let shards = newcomers.as_ref().map(Newcomers::shards).or(waiting).unwrap_or(shards);
+            files::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
         }
         // Also where the value is the same: the files may have been replaced.
         let mut named = pairs.iter().filter_map(|(name, _)| table::find(&String::from_utf8_lossy(name)));
@@ -126,6 +127,12 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
             std::env::set_current_dir(&new.dir).map_err(|error| failure("dir", &error.to_string()))?;
         }
         // Nothing fails from here on.
+        if newcomers.is_some() {
+            balancing::start(&core);
+        }
+        if is_changed("shards") {
+            core.with(|shard, _| shard.newcomers = newcomers);
+        }
         if is_changed("loglevel") {
             logging::set_level(new.loglevel);
         }
@@ -139,6 +146,20 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
         Ok(())
     });
     set.await.unwrap_or_else(|| Err(ENDING.to_owned()))
+}
+
+/// Lets shards that have joined listen where the configuration says.
+pub(super) async fn complete_listeners(core: &Rc<Core<Shard>>) {
+    let completed = in_turn(core, |core| async move {
+        let config = core.with(|shard, _| shard.config.clone());
+        let held = on_all(&core, |_, io| listeners::held(io)).await;
+        match listeners::reopen(&config, &held) {
+            Ok(listeners) => listen_instead(&core, listeners).await,
+            Err(error) => warn!("The new shards get their connections from the others, as they cannot listen: {error}"),
+        }
+    });
+    // `None`: the process ends.
+    let _ = completed.await;
 }
 
 /// Notes whom the node follows.
@@ -217,25 +238,13 @@ async fn load_tls(core: &Core<Shard>, config: Arc<Config>) -> Result<Option<tls:
     let loading = thread::Builder::new().name("tls-load".into()).spawn(move || config.load_tls());
     let loading = loading.map_err(|error| format!("Failed to start a thread: {error}"))?;
     while !loading.is_finished() {
-        core.tasks.sleep(LOAD_POLL).await;
+        core.tasks.sleep(THREAD_POLL).await;
     }
     loading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn failure(argument: &str, reason: &str) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{argument}') - {reason}")
-}
-
-fn check_file_limit(core: &Core<Shard>, new: &Config) -> Result<(), String> {
-    // One executor beside the shards.
-    let executors = core.with(|shard, _| shard.shared.shards()) + 1;
-    let served = files::clients_served(new.maxclients, executors);
-    if served >= new.maxclients {
-        return Ok(());
-    }
-    let reason =
-        format!("The operating system is not able to handle the specified number of clients, try with {served}");
-    Err(failure("maxclients", &reason))
 }
 
 fn warn_of_lower_limit(new: &Config) {

@@ -25,7 +25,7 @@ use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::runtime::task::Sender;
-use crate::runtime::{Core, SocketId};
+use crate::runtime::{Core, REPLICATION, SocketId};
 use crate::session::Routing;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
@@ -100,7 +100,7 @@ impl Call {
 
     /// How many shards there are.
     pub fn shards(&self) -> usize {
-        self.here(|shard, _| shard.shared.shards())
+        self.here(|shard, _| shard.shards())
     }
 
     /// Which core has which slot: that holds until the call has ended.
@@ -326,7 +326,7 @@ pub async fn on_all<R: Send + 'static>(
     core: &Rc<Core<Shard>>,
     f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
 ) -> Vec<R> {
-    let shards = core.with(|shard, _| shard.shared.shards());
+    let shards = core.with(|shard, _| shard.shards());
     let questions: Vec<_> = (0..shards).map(|shard| ask(core, shard, f.clone())).collect();
     let mut answers = Vec::with_capacity(shards);
     for question in questions {
@@ -371,7 +371,7 @@ impl Shard {
     }
 
     pub fn tell_replication(&self, io: &mut ShardIo, what: Control) {
-        io.post(self.shared.shards(), Message::Control(what));
+        io.post(REPLICATION, Message::Control(what));
     }
 
     /// Starts a task for a command. `work` writes the reply; until then nothing else of the client runs.
@@ -389,6 +389,7 @@ impl Shard {
         };
         debug_assert!(client.output.replies.is_empty(), "its reply would overtake those that other cores still owe");
         client.paused_by.add(PauseReason::TASK);
+        self.slot_moves.calls += 1;
         let call = Rc::new(Call {
             core,
             args: args.to_owned(),
@@ -427,6 +428,7 @@ impl Shard {
 
     /// The task of a command is done: its client gets the reply and goes on.
     fn finish_call(&mut self, io: &mut ShardIo, call: &Call, id: CommandId, outcome: Result<Out, Error>, started: u64) {
+        self.slot_moves.calls -= 1;
         let nanoseconds = self.book_call(call, id, &outcome, started);
         self.with_connection(call.socket, |shard, connection| {
             let client = &mut connection.client;

@@ -148,3 +148,6 @@ pub const SAMPLE_PERIOD_US: u32 = 40;
 pub const PERIODS_A_SAMPLE: u32 = 25_000;
 /// Samples of slot heat that wait to be taken. Further ones are dropped.
 pub const HEAT_SAMPLES: usize = 8192;
+
+/// How often a thread that loads certificates or starts executors is asked whether it has finished.
+pub const THREAD_POLL: Duration = Duration::from_millis(1);

@@ -241,6 +241,6 @@ impl Shard {
 
     /// Tells every core, this one included.
     pub(super) fn notify_all(&mut self, io: &mut ShardIo, notice: impl Fn() -> Notice) {
-        (0..self.shared.shards()).for_each(|core| self.notify(io, core, notice()));
+        (0..self.shards()).for_each(|core| self.notify(io, core, notice()));
     }
 }

@@ -60,7 +60,7 @@ impl Metrics {
             logged_from_nanoseconds: 0,
             observed_from_nanoseconds: 0,
             budget_nanoseconds: 0,
-            sample_after_nanoseconds: (shared.shards() > 1).then_some(SAMPLE_PERIOD_NANOSECONDS),
+            sample_after_nanoseconds: None,
             heat: Vec::new(),
             rate: TickRate::measure(),
             tick_began: clock::ticks(),
@@ -68,6 +68,11 @@ impl Metrics {
         };
         metrics.configure(config);
         metrics
+    }
+
+    pub fn set_shards(&mut self, shards: usize) {
+        self.sample_after_nanoseconds = (shards > 1).then_some(SAMPLE_PERIOD_NANOSECONDS);
+        self.renew_budget();
     }
 
     pub fn configure(&mut self, config: &Config) {

@@ -22,6 +22,7 @@ mod dispatch;
 mod fairness;
 pub mod fanout;
 mod gates;
+pub mod growth;
 pub mod held_back;
 mod key_changes;
 pub mod limits;
@@ -104,6 +105,8 @@ pub struct Shard {
     questions: Slab<task::Sender<Box<dyn Any + Send>>>,
     slot_moves: slot_moves::SlotMoves,
     balancing: balancing::Balancing,
+    /// Shards that are yet to join; only the first one has any.
+    newcomers: Option<growth::Newcomers>,
     /// Who changes the configuration; only the first shard is asked.
     configuring: configuration::Turns,
 }
@@ -114,8 +117,8 @@ pub fn start(core: &Rc<Core<Shard>>) {
     data::upkeep::start(core);
     if core.with(|shard, _| shard.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
-        if core.with(|shard, _| shard.shared.shards()) > 1 {
-            core.tasks.spawn(balancing::follow_load(core.clone()));
+        if core.with(|shard, _| shard.shards()) > 1 {
+            balancing::start(core);
         }
     }
 }
@@ -158,8 +161,15 @@ impl Service for Shard {
 }
 
 impl Shard {
-    pub fn new(id: ExecutorId, shared: Arc<Shared>, config: Arc<Config>, commands: Arc<Commands>, seed: u64) -> Shard {
-        let slots = shared.first_slots.copy();
+    /// It serves after [`Shard::take_first_role`], or once it has [joined](growth::join) a running node.
+    pub fn new(
+        id: ExecutorId,
+        slots: SlotMap,
+        shared: Arc<Shared>,
+        config: Arc<Config>,
+        commands: Arc<Commands>,
+        seed: u64,
+    ) -> Shard {
         let mut shard = Shard {
             id,
             core: Weak::new(),
@@ -175,33 +185,55 @@ impl Shard {
             fairness: Default::default(),
             moves: Default::default(),
             pauses: Default::default(),
-            pubsub: clients::publish::PubSub::new(id, shared.shards()),
-            caching: clients::caching::Caching::new(shared.shards()),
+            pubsub: clients::publish::PubSub::new(id),
+            caching: Default::default(),
             migrate_pool: Default::default(),
-            monitors: server::Monitors::new(shared.shards()),
+            monitors: Default::default(),
             replication: Default::default(),
             cluster: Default::default(),
             metrics: metrics::Metrics::new(&shared, &config, commands.count()),
-            batches: remote::Batches::new(shared.shards()),
+            batches: Default::default(),
             questions: Slab::new(),
             slot_moves: Default::default(),
             balancing: Default::default(),
+            newcomers: None,
             configuring: Default::default(),
             slots,
             shared,
             config,
             commands,
         };
-        if shard.shared.restores {
-            shard.set_role(role::Role::Restoring);
-            shard.set_loading(role::Loading::Blocking);
+        shard.fit_to_shards();
+        shard
+    }
+
+    /// The role at the start of the node. `restores`: there are data to be loaded before anybody is served.
+    pub fn take_first_role(&mut self, restores: bool) {
+        if restores {
+            self.set_role(role::Role::Restoring);
+            self.set_loading(role::Loading::Blocking);
         } else {
             // Writes that come before the replication executor is there are in the log, too.
-            let role = role::Role::of(&shard.config);
-            shard.data.turn_log(shard.config.appendonly && role == role::Role::Primary);
-            shard.set_role(role);
+            let role = role::Role::of(&self.config);
+            self.data.turn_log(self.config.appendonly && role == role::Role::Primary);
+            self.set_role(role);
         }
-        shard
+    }
+
+    /// How many shards the node has, whether they serve or not.
+    #[inline]
+    pub fn shards(&self) -> usize {
+        self.slots.cores()
+    }
+
+    /// Gives each shard its place in the parts that keep something for each.
+    fn fit_to_shards(&mut self) {
+        let shards = self.shards();
+        self.batches.set_shards(shards);
+        self.pubsub.set_shards(shards);
+        self.caching.set_shards(shards);
+        self.monitors.set_shards(shards);
+        self.metrics.set_shards(shards);
     }
 
     /// Takes over a changed configuration.

@@ -14,6 +14,7 @@ use crate::commands::Handler;
 use crate::journal::log::LogBlock;
 use crate::keyspace::KeyHash;
 use crate::resp::{Args, Mark, Out};
+use crate::runtime::REPLICATION;
 use crate::session::batch::{Batch, Origin, Request, Response};
 use crate::session::client::{Client, Kept, PauseReason};
 use crate::slots;
@@ -22,6 +23,7 @@ use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
 use crate::transaction::locks::{Claims, Mode};
 
 /// Commands on their way between this core and the others.
+#[derive(Default)]
 pub(super) struct Batches {
     /// What leaves at the end of the tick, by core: of light clients, then of heavy ones. In this order, as a client can become heavy within a tick.
     outgoing: Vec<[Option<Box<Batch>>; 2]>,
@@ -33,9 +35,8 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    pub(super) fn new(shards: usize) -> Batches {
-        let outgoing = (0..shards).map(|_| [None, None]).collect();
-        Batches { outgoing, spare: Vec::new(), held_back: HeldBack::default(), unread: Unread::default() }
+    pub(super) fn set_shards(&mut self, shards: usize) {
+        self.outgoing.resize_with(shards, Default::default);
     }
 
     /// No command waits here for its way or for its turn, but for those of clients that do not read.
@@ -349,9 +350,7 @@ impl Shard {
         };
         let before = std::mem::replace(&mut client.output.kept, kept);
         let (here, socket) = (self.id, client.socket);
-        for shard in
-            (0..self.shared.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard))
-        {
+        for shard in (0..self.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard)) {
             self.notify(
                 io,
                 shard,
@@ -369,7 +368,7 @@ impl Shard {
     }
 
     fn is_outbox_full(&self, io: &ShardIo) -> bool {
-        (0..self.shared.shards()).any(|core| io.outbox_len(core) > OUTBOX_BATCHES)
+        (0..self.shards()).any(|core| io.outbox_len(core) > OUTBOX_BATCHES)
     }
 
     /// Whether another core's commands may run: their keyspace events and what they propagate could leave.
@@ -465,7 +464,7 @@ impl Shard {
         if call.tracks {
             self.remember_reads(io, call.id, args, Tracker { core: from, socket: request.origin.socket });
         }
-        if from == self.shared.shards() {
+        if from == REPLICATION {
             // A client's core counts the commands that it has sent on; the replication executor has no figures of commands.
             self.metrics.record(call.id, &response);
             if self.metrics.slots.is_on() {

@@ -1,18 +1,18 @@
 //! The little that executors share: the node's identity, the code of scripts, and atomic counters.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::InProcess;
 use super::clients::moves::Transit;
-use super::data::fsync_gate::OnDisk;
+use super::growth::Request;
 use super::processors::Processors;
 use crate::base::clock;
 use crate::base::random::random_hex;
-use crate::config::Config;
+use crate::config::{Config, MAX_SHARDS};
 use crate::journal::log::Sequencer;
 use crate::observe::commandlog;
 use crate::script::Registry;
@@ -20,26 +20,22 @@ use crate::slots::SlotMap;
 
 /// What all executors may look at: identity, and a few counters that are written rarely.
 pub struct Shared {
-    shards: usize,
+    /// Made when a shard is first named. How many there are, each executor knows for itself.
+    per_shard: Box<[OnceLock<Box<PerShard>>]>,
     /// The first so many shards get connections; the others sleep.
     pub active: AtomicUsize,
     /// The shard that gets no new connections, as they would wait behind its hot slot; `usize::MAX` if there is none.
     pub avoided: AtomicUsize,
     pub(super) processors: Processors,
-    /// What every executor begins with.
+    /// What the executors of the start begin with.
     pub first_slots: SlotMap,
     pub run_id: String,
     pub replication_id: String,
-    pub node_ids: Vec<String>,
     pub started: Instant,
     pub started_ms: u64,
-    /// Clients of each shard; a connection is counted where it is placed before it gets there.
-    pub clients: Vec<PaddedCount>,
-    /// Their sum, which cannot be taken from the parts while clients move.
+    /// The sum of the shards' clients, which cannot be taken from the parts while clients move.
     all_clients: AtomicUsize,
     pub(super) transit: Transit,
-    /// Keys of each shard that eviction could take, as of its last look; kept only while `maxmemory` is set.
-    pub evictable: Vec<PaddedCount>,
     pub next_client_id: AtomicU64,
     /// By kind of command log.
     pub next_log_ids: [Arc<AtomicU64>; commandlog::Kind::COUNT],
@@ -61,45 +57,53 @@ pub struct Shared {
     pub startup_memory: AtomicUsize,
     /// Unix time of the last save, which is the start of the process until there is one.
     pub last_save_s: AtomicU64,
-    /// Changes to the data of each shard, as of a moment ago, and how many of them all the last save has.
-    pub changes: Vec<PaddedCount>,
+    /// How many of the [`Shared::changes`] the last save has.
     pub saved_changes: AtomicU64,
-    pub on_disk: OnDisk,
+    /// All batches of the log below this number are in the append-only file. The highest number while no reply is to wait.
+    pub(super) on_disk: AtomicU64,
     /// Why clients may not write: see [`DiskTrouble`].
     pub disk_trouble: AtomicU8,
-    /// There are data to be loaded before anybody is served.
-    pub restores: bool,
     /// The code of scripts and functions. A core looks here only when it meets one for the first time.
     pub scripts: Arc<Registry>,
     /// Scripts that hold locks and have passed `busy-reply-threshold`.
     pub busy_scripts: AtomicUsize,
     /// Where the HTTP server connects, if there is one.
     pub in_process: Option<Arc<InProcess>>,
+    /// The main thread, which starts executors.
+    pub starter: mpsc::Sender<Request>,
 }
 
-/// A counter with a cache line of its own.
+/// What others may look at of one shard, in cache lines of its own.
 #[repr(align(128))]
 #[derive(Default)]
-pub struct PaddedCount(pub AtomicUsize);
+pub(super) struct PerShard {
+    /// What it is called as a core endpoint outside a cluster.
+    pub node_id: String,
+    /// A connection is counted where it is placed before it gets there.
+    pub clients: AtomicUsize,
+    /// Keys that eviction could take, as of its last look; kept only while `maxmemory` is set.
+    pub evictable: AtomicUsize,
+    /// Changes to its data, as of a moment ago.
+    pub changes: AtomicU64,
+    /// Replies wait there for more to be on disk.
+    pub awaits_disk: AtomicBool,
+}
 
 impl Shared {
-    pub fn new(shards: usize, replication_id: String, restores: bool) -> Shared {
+    pub fn new(shards: usize, replication_id: String, starter: mpsc::Sender<Request>) -> Shared {
         let started_ms = clock::unix_ms();
         Shared {
-            shards,
+            per_shard: (0..MAX_SHARDS).map(|_| OnceLock::new()).collect(),
             active: AtomicUsize::new(shards),
             avoided: AtomicUsize::new(usize::MAX),
             processors: Processors::of_process(),
             first_slots: SlotMap::even(shards),
             run_id: random_hex(),
             replication_id,
-            node_ids: (0..shards).map(|_| random_hex()).collect(),
             started: Instant::now(),
             started_ms,
-            clients: (0..shards).map(|_| PaddedCount::default()).collect(),
             all_clients: AtomicUsize::new(0),
             transit: Transit::default(),
-            evictable: (0..shards).map(|_| PaddedCount::default()).collect(),
             next_client_id: AtomicU64::new(1),
             next_log_ids: Default::default(),
             sequencer: Sequencer::default(),
@@ -111,19 +115,24 @@ impl Shared {
             moves_slots: AtomicBool::new(false),
             startup_memory: AtomicUsize::new(0),
             last_save_s: AtomicU64::new(started_ms / 1000),
-            changes: (0..shards).map(|_| PaddedCount::default()).collect(),
             saved_changes: AtomicU64::new(0),
-            on_disk: OnDisk::new(shards),
+            on_disk: AtomicU64::new(0),
             disk_trouble: AtomicU8::new(0),
-            restores,
+            starter,
             in_process: None,
             scripts: Arc::default(),
             busy_scripts: AtomicUsize::new(0),
         }
     }
 
-    pub fn shards(&self) -> usize {
-        self.shards
+    #[inline]
+    pub(super) fn of(&self, shard: usize) -> &PerShard {
+        self.per_shard[shard].get_or_init(|| Box::new(PerShard { node_id: random_hex(), ..PerShard::default() }))
+    }
+
+    /// Changes to the data since the start, as of a moment ago.
+    pub fn changes(&self) -> u64 {
+        self.per_shard.iter().filter_map(OnceLock::get).map(|shard| shard.changes.load(Ordering::Relaxed)).sum()
     }
 
     pub fn active_shards(&self) -> usize {
@@ -131,10 +140,11 @@ impl Shared {
     }
 
     /// Lets the node begin on as few cores as it may, or on all that it may if it has data to load, from files or from a primary.
-    pub fn choose_first_shards(&mut self, config: &Config) {
-        let (least, most) = config.active_shards(self.shards).into_inner();
-        let active = if self.restores || config.replicaof.is_some() { most } else { least };
-        (self.active, self.first_slots) = (active.into(), SlotMap::even_over(active, self.shards));
+    pub fn choose_first_shards(&mut self, config: &Config, restores: bool) {
+        let shards = self.first_slots.cores();
+        let (least, most) = config.active_shards(shards).into_inner();
+        let active = if restores || config.replicaof.is_some() { most } else { least };
+        (self.active, self.first_slots) = (active.into(), SlotMap::even_over(active, shards));
     }
 
     /// The code of each library of functions.
@@ -143,17 +153,17 @@ impl Shared {
     }
 
     pub fn add_client(&self, shard: usize) {
-        self.clients[shard].0.fetch_add(1, Ordering::Relaxed);
+        self.of(shard).clients.fetch_add(1, Ordering::Relaxed);
         self.all_clients.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn move_client(&self, from: usize, to: usize) {
-        self.clients[to].0.fetch_add(1, Ordering::Relaxed);
-        self.clients[from].0.fetch_sub(1, Ordering::Relaxed);
+        self.of(to).clients.fetch_add(1, Ordering::Relaxed);
+        self.of(from).clients.fetch_sub(1, Ordering::Relaxed);
     }
 
     pub fn remove_client(&self, shard: usize) {
-        self.clients[shard].0.fetch_sub(1, Ordering::Relaxed);
+        self.of(shard).clients.fetch_sub(1, Ordering::Relaxed);
         self.all_clients.fetch_sub(1, Ordering::Relaxed);
     }
 

@@ -10,7 +10,7 @@
 //! - what does not come to its end in time ([`Need`]), a snapshot, and a data set that is being loaded end the move: commands go on, and the slots that
 //!   have not moved yet stay where they are
 //!
-//! One move at a time; whoever asks for another one is refused.
+//! One move at a time; whoever asks for another one is refused. Shards are added at such a standstill, too ([`growth`]).
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -23,9 +23,9 @@ use super::barrier::lock_all;
 use super::control::Control;
 use super::data::own_expiries::MovedExpiries;
 use super::fanout::{ask, ask_replication, ask_task, on_all};
-use super::{Notice, Shard, ShardIo};
+use super::{Notice, Shard, ShardIo, growth};
 use crate::base::sys::SmallPages;
-use crate::commands::Error;
+use crate::commands::{Error, Outcome};
 use crate::keyspace::Moving;
 use crate::runtime::{Core, ExecutorId};
 use crate::session::batch::Batch;
@@ -60,6 +60,14 @@ impl Need {
     fn patience(self) -> Duration {
         Duration::from_millis(if self == Need::Required { 100 } else { 8 })
     }
+}
+
+/// What the node stands still for.
+#[derive(Clone)]
+enum Step {
+    /// The cores are to have these slots.
+    Move(SlotMap),
+    AddShards,
 }
 
 /// What keeps slots from moving; the greater, the longer.
@@ -100,7 +108,8 @@ enum Phase {
 #[derive(Default)]
 pub struct SlotMoves {
     phase: Phase,
-    /// Tasks of commands that go by the map of this moment.
+    /// Tasks of commands, and those of them that go by the map of this moment.
+    pub(super) calls: usize,
     pub(super) routed_calls: usize,
     /// Who has stopped to wait or to watch in the meantime, for their owners to be told later.
     pub(super) gone: Vec<Waiter>,
@@ -121,24 +130,18 @@ impl SlotMoves {
 
 /// Gives the cores other slots. They have what `target` says when this has ended well.
 pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) -> Result<(), Error> {
-    let flag = |to: bool| core.with(|shard, _| shard.shared.moves_slots.swap(to, Ordering::AcqRel));
-    if flag(true) {
-        return Err(MOVING);
-    }
-    // A move makes small allocations of many sizes on cores that may have had none. Each could fault in a huge page while all clients wait.
-    let small_pages = SmallPages::begin();
-    let started = Instant::now();
-    let (mut steps, mut outcome) = (0, Ok(()));
-    while outcome.is_ok()
-        && let Some(next) = next_step(core, target).await
-    {
-        let step_began = Instant::now();
-        outcome = take_step(core, next, need).await;
-        steps += usize::from(outcome.is_ok());
-        core.tasks.sleep(step_began.elapsed()).await;
-    }
-    drop(small_pages);
-    flag(false);
+    let (started, mut steps) = (Instant::now(), 0);
+    let outcome = alone(core, async {
+        while let Some(next) = next_step(core, target).await {
+            let step_began = Instant::now();
+            let outcome = take_step(core, Step::Move(next), need).await;
+            core.tasks.sleep(step_began.elapsed()).await;
+            outcome?;
+            steps += 1;
+        }
+        Ok(())
+    })
+    .await;
     if steps > 0 {
         let slots = core.with(|shard, _| shard.slots.clone());
         info!(
@@ -146,6 +149,25 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
             started.elapsed().as_millis()
         );
     }
+    outcome
+}
+
+/// Lets the shards that wait for it join the node.
+pub async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
+    alone(core, take_step(core, Step::AddShards, Need::Required)).await
+}
+
+/// Takes some steps, unless somebody else is doing so.
+async fn alone(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
+    let flag = |to: bool| core.with(|shard, _| shard.shared.moves_slots.swap(to, Ordering::AcqRel));
+    if flag(true) {
+        return Err(MOVING);
+    }
+    // A step makes small allocations of many sizes on cores that may have had none. Each could fault in a huge page while all clients wait.
+    let small_pages = SmallPages::begin();
+    let outcome = steps.await;
+    drop(small_pages);
+    flag(false);
     outcome
 }
 
@@ -168,18 +190,22 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
     Some(now.towards(target, slots))
 }
 
-/// Lets everything come to its end, and the slots move.
-async fn take_step(core: &Rc<Core<Shard>>, next: SlotMap, need: Need) -> Result<(), Error> {
+/// Lets everything come to its end, and takes the step.
+async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(), Error> {
     // What takes long anyway holds nobody up.
-    let early = find_hindrance(core, &next, None).await.filter(|found| *found > Hindrance::Commands);
+    let early = find_hindrance(core, &step, None).await.filter(|found| *found > Hindrance::Commands);
     let lock = match early {
         Some(hindrance) => Err(hindrance.error()),
-        None => stand_still(core, &next, need).await,
+        None => stand_still(core, &step, need).await,
     };
     if let Ok(lock) = lock {
-        move_keys(core, &next).await;
-        let slots = next.clone();
-        ask_replication(core, |answer| Control::SlotsMoved { slots, answer }).await;
+        match step {
+            Step::Move(slots) => {
+                move_keys(core, &slots).await;
+                ask_replication(core, |answer| Control::SlotsMoved { slots, answer }).await;
+            }
+            Step::AddShards => growth::admit(core).await,
+        }
         core.with(|shard, io| shard.end_transaction(io, lock));
     }
     // First what has come of the primary's stream meanwhile: clients of a replica are promised to read that.
@@ -189,18 +215,18 @@ async fn take_step(core: &Rc<Core<Shard>>, next: SlotMap, need: Need) -> Result<
 }
 
 /// Waits until nothing is under way, with new commands held back, and locks all keys; the transaction to be ended then.
-async fn stand_still(core: &Rc<Core<Shard>>, next: &SlotMap, need: Need) -> Result<usize, Error> {
+async fn stand_still(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usize, Error> {
     on_all(core, |shard, _| shard.enter_phase(Phase::Draining)).await;
     let (until, mut looks) = (Instant::now() + need.patience(), 0);
     loop {
         looks += 1;
         // Without locks first: who had to wait for them behind this would be one more who is under way.
-        let mut hindrance = find_hindrance(core, next, None).await;
+        let mut hindrance = find_hindrance(core, step, None).await;
         if hindrance.is_none() {
             let lock = lock_all(core).await.ok_or(ENDING)?;
             on_all(core, |shard, _| shard.enter_phase(Phase::Moving)).await;
             let own = core.with(|shard, _| shard.id);
-            hindrance = find_hindrance(core, next, Some(own)).await;
+            hindrance = find_hindrance(core, step, Some(own)).await;
             if hindrance.is_none() {
                 return Ok(lock);
             }
@@ -217,14 +243,14 @@ async fn stand_still(core: &Rc<Core<Shard>>, next: &SlotMap, need: Need) -> Resu
 }
 
 /// Has every core ask every other one: behind their questions nothing is left on its way between them. `holder`: the core whose task has all locks.
-async fn find_hindrance(core: &Rc<Core<Shard>>, next: &SlotMap, holder: Option<ExecutorId>) -> Option<Hindrance> {
+async fn find_hindrance(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Hindrance> {
     let mut found = ask_replication(core, Control::RestStream).await.flatten();
     let ask_all = |shard: usize| {
-        let next = next.clone();
-        let look = move |shard: &mut Shard, _: &mut ShardIo| shard.hindrance(&next, holder);
+        let step = step.clone();
+        let look = move |shard: &mut Shard, _: &mut ShardIo| shard.hindrance(&step, holder);
         ask_task(core, shard, |core| async move { on_all(&core, look).await.into_iter().flatten().max() })
     };
-    let answers: Vec<_> = (0..next.cores()).map(ask_all).collect();
+    let answers: Vec<_> = (0..core.with(|shard, _| shard.shards())).map(ask_all).collect();
     for answer in answers {
         found = found.max(answer.await.flatten());
     }
@@ -323,15 +349,22 @@ impl Shard {
     }
 
     /// What is under way here, with other cores, or on behalf of them. `holder`: the core that has all locks with its one transaction.
-    fn hindrance(&self, next: &SlotMap, holder: Option<ExecutorId>) -> Option<Hindrance> {
+    fn hindrance(&self, step: &Step, holder: Option<ExecutorId>) -> Option<Hindrance> {
         if self.data.is_loading() {
             return Some(Hindrance::Loading);
         }
         if self.data.snapshots.is_running() {
             return Some(Hindrance::Snapshot);
         }
+        let (kept_commands_stay, calls) = match step {
+            Step::Move(next) => {
+                (self.batches.kept().all(|batch| self.stays(batch, next)), self.slot_moves.routed_calls)
+            }
+            // Any call may have told all cores the first half of something.
+            Step::AddShards => (true, self.slot_moves.calls),
+        };
         // Nobody is held up for what lasts as long as others like.
-        if self.is_paused() || !self.batches.kept().all(|batch| self.stays(batch, next)) {
+        if self.is_paused() || !kept_commands_stay {
             return Some(Hindrance::Clients);
         }
         let is_still = self.transactions.locks().len() == usize::from(holder.is_some())
@@ -340,7 +373,7 @@ impl Shard {
             && self.scripts.are_still()
             && !self.cluster.removal.is_running()
             && self.data.own_expiries.are_told()
-            && self.slot_moves.routed_calls == 0;
+            && calls == 0;
         (!is_still).then_some(Hindrance::Commands)
     }
 

@@ -91,6 +91,12 @@ impl SlotMap {
         SlotMap { cores: self.cores, layout: Arc::new(Layout::clone(&self.layout)) }
     }
 
+    /// The same for so many cores, of which the additional ones have no slots.
+    pub fn with_cores(&self, cores: usize) -> SlotMap {
+        let ends = self.layout.ends.iter().copied().chain((self.cores..cores).map(|_| SLOTS));
+        SlotMap::new(ends.collect(), self.layout.pins.clone())
+    }
+
     pub fn cores(&self) -> usize {
         self.cores
     }

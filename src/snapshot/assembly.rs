@@ -88,8 +88,8 @@ pub struct Snapshot {
     /// The shard in whose record the last piece ends, and the chunks of others that came meanwhile.
     open: Option<usize>,
     waiting: VecDeque<Chunk>,
-    /// Shards that have sent all they have.
-    shards_done: usize,
+    /// Shards of the cut that have not sent all they have.
+    shards_left: u32,
     /// Chunks that came before the place of the cut was known.
     early: Vec<Chunk>,
     sinks: Vec<Progress>,
@@ -110,7 +110,7 @@ impl Snapshot {
             end: 0,
             open: None,
             waiting: VecDeque::new(),
-            shards_done: 0,
+            shards_left: 0,
             early: Vec::new(),
             sinks: Vec::new(),
         }
@@ -120,6 +120,7 @@ impl Snapshot {
     pub fn begin(&mut self, header: &SnapshotHeader, position: Option<StreamPosition<'_>>) {
         debug_assert_eq!(self.stage, Stage::Starting);
         self.stage = Stage::Running;
+        self.shards_left = header.shards;
         self.offset = position.map(|position| position.offset);
         match self.format {
             SnapshotFormat::Rdb => {
@@ -153,20 +154,20 @@ impl Snapshot {
     }
 
     /// Takes a chunk in. `true` when it was the last of all.
-    pub fn chunk(&mut self, chunk: Chunk, shards: usize) -> bool {
+    pub fn chunk(&mut self, chunk: Chunk) -> bool {
         // Their number is bounded by the credit of the shards.
         self.waiting.push_back(chunk);
         while let Some(next) = self.waiting.iter().position(|chunk| self.open.is_none_or(|shard| chunk.shard == shard))
             && let Some(chunk) = self.waiting.remove(next)
         {
-            if self.take_in(chunk, shards) {
+            if self.take_in(chunk) {
                 return true;
             }
         }
         false
     }
 
-    fn take_in(&mut self, chunk: Chunk, shards: usize) -> bool {
+    fn take_in(&mut self, chunk: Chunk) -> bool {
         let Chunk { shard, db, data, last, open, .. } = chunk;
         self.open = open.then_some(shard);
         if !data.is_empty() {
@@ -181,8 +182,8 @@ impl Snapshot {
             let credit = (shard, data.len());
             self.push(data, Some(credit));
         }
-        self.shards_done += usize::from(last);
-        if self.shards_done < shards {
+        self.shards_left -= u32::from(last);
+        if self.shards_left > 0 {
             return false;
         }
         match std::mem::replace(&mut self.framing, Framing::None) {
@@ -317,9 +318,9 @@ mod tests {
     fn all_consumers_of_a_cut_get_the_same_bytes_and_the_last_returns_the_credit() {
         let mut snapshot = Snapshot::new(1, SnapshotFormat::Rdb, Delivery::File { is_base: false });
         let sinks = [snapshot.add_sink(), snapshot.add_sink()];
-        snapshot.begin(&SnapshotHeader::default(), None);
+        snapshot.begin(&SnapshotHeader { shards: 1, ..SnapshotHeader::default() }, None);
         let data = Bytes::from_static(b"\x00\x01k\x01v");
-        assert!(snapshot.chunk(Chunk { id: 1, shard: 0, db: 0, records: 1, open: false, data, last: true }, 1));
+        assert!(snapshot.chunk(Chunk { id: 1, shard: 0, db: 0, records: 1, open: false, data, last: true }));
         let mut read = Out::default();
         snapshot.read(0, usize::MAX, &mut read);
         for (sink, credit) in sinks.into_iter().zip([0, 5]) {

@@ -7,6 +7,19 @@ use crate::common::{Conn, Launch, Rng, free_port, seed, wait_until};
 use crate::support::{Cluster, bus_port, cluster_info, id, line_of, start_node};
 
 #[test]
+fn shards_that_are_added_know_the_cluster() {
+    let cluster = Cluster::start(&[Kind::Basalt(1), Kind::Basalt(1)], &[], &[]);
+    let node = &cluster.nodes[0];
+    node.set("shards", "3");
+    wait_until("three shards serve", || node.info().number("active_shards") == 3);
+    // Each shard gets some of them.
+    for mut conn in (0..9).map(|_| node.conn()).collect::<Vec<_>>() {
+        conn.ok(&format!("SET {} v", crate::support::key_in(8000..=8100)));
+        assert!(conn.cmd(&format!("GET {}", cluster.key_of(1))).text().starts_with("MOVED"));
+    }
+}
+
+#[test]
 fn a_start_that_cannot_work_says_why() {
     let node = start_node(Basalt(1), &[]);
     let (taken, damaged) = (node.server().dir().join("nodes.conf"), node.server().dir().join("damaged.conf"));

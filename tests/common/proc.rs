@@ -78,6 +78,10 @@ pub fn voluntary_switches(pid: u32) -> u64 {
     tasks(pid).filter_map(|dir| status_field(&format!("{dir}/status"), "voluntary_ctxt_switches:")).sum()
 }
 
+pub fn threads(pid: u32) -> usize {
+    tasks(pid).count()
+}
+
 fn tasks(pid: u32) -> impl Iterator<Item = String> {
     let entries = fs::read_dir(format!("/proc/{pid}/task")).ok();
     entries.into_iter().flatten().flatten().map(|entry| entry.path().to_string_lossy().into_owned())

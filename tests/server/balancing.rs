@@ -35,7 +35,6 @@ fn cores_are_taken_into_service_and_out_of_it() {
     let mut others: Vec<Conn> = (0..8).map(|_| server.conn()).collect();
     conn.ok("CONFIG SET shards 2");
     wait_for_active(&mut conn, 2);
-    assert!(conn.cmd("CONFIG SET shards 5").text().contains("more need a restart"));
     conn.ok("CONFIG SET shards-active 0");
     wait_until("the idle node gives a core back", || server.log().contains("from 2 to 1 active shards:"));
     wait_for_active(&mut conn, 1);

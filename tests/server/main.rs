@@ -14,6 +14,7 @@ mod connections;
 mod core_endpoints;
 mod epoll;
 mod group_tools;
+mod growth;
 mod health;
 mod metrics;
 mod protocol;

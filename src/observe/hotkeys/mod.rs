@@ -71,6 +71,11 @@ impl HotKeys {
         }
     }
 
+    /// The same session for a core that has counted nothing.
+    pub fn for_another_core(&self, seed: u64) -> HotKeys {
+        HotKeys { stopped: self.stopped, ..HotKeys::new(self.options.clone(), self.started, self.hasher.clone(), seed) }
+    }
+
     pub fn is_active(&self) -> bool {
         self.stopped.is_none()
     }

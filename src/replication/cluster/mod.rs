@@ -230,15 +230,15 @@ impl ClusterSide {
     }
 
     /// Takes the next step in bringing the cores up to date.
-    fn update_cores(&mut self, io: &mut ShardIo, shards: usize) {
+    fn update_cores(&mut self, io: &mut ShardIo) {
         if self.unconfirmed > 0 {
             return;
         }
         if mem::take(&mut self.has_new_topology) {
             let topology = Arc::new(self.machine.topology());
-            (0..shards).for_each(|shard| io.post(shard, Message::Order(Order::Topology(topology.clone()))));
+            (0..io.shards()).for_each(|shard| io.post(shard, Message::Order(Order::Topology(topology.clone()))));
             self.topology = topology;
-            self.unconfirmed = shards;
+            self.unconfirmed = io.shards();
         } else if !self.is_changing_role && !self.machine.has_primary_at(self.primary.as_ref()) {
             self.primary = self.machine.primary_address();
             self.is_changing_role = true;
@@ -358,7 +358,7 @@ impl Replication {
     /// Lets follow what follows from the events of this tick.
     pub(super) fn end_cluster_tick(&mut self, io: &mut ShardIo) {
         let stream = self.primary.machine.stream();
-        let (next_number, offset, shards) = (stream.next_number(), stream.offset(), self.shared.shards());
+        let (next_number, offset) = (stream.next_number(), stream.offset());
         let Some(cluster) = self.updated_cluster() else { return };
         if cluster.loading.is_some() {
             return cluster.release_replies(io);
@@ -373,7 +373,7 @@ impl Replication {
         }
         cluster.note_changes();
         cluster.file.write(now_ms, || cluster.machine.nodes_conf());
-        cluster.update_cores(io, shards);
+        cluster.update_cores(io);
         cluster.release_replies(io);
         let actions = cluster.take_due_actions(now_ms);
         self.act_for_cluster(io, actions);

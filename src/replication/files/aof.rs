@@ -142,7 +142,7 @@ impl Replication {
     fn release_replies(&self, io: &mut ShardIo) {
         let holds = self.files.log.as_ref().filter(|log| log.is_whole && self.config.syncs_always());
         let below = holds.map_or(u64::MAX, |log| log.synced_number);
-        for shard in self.shared.on_disk.set_below(below) {
+        for shard in self.shared.set_on_disk(below, io.shards()) {
             io.post(shard, Message::Order(Order::MoreIsOnDisk));
         }
     }

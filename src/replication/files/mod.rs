@@ -184,8 +184,7 @@ fn names(config: &Config) -> Names {
 
 /// Changes to the data since the last snapshot, as of a moment ago.
 fn unsaved_changes(shared: &Shared) -> u64 {
-    let all: usize = shared.changes.iter().map(|count| count.0.load(Ordering::Relaxed)).sum();
-    (all as u64).saturating_sub(shared.saved_changes.load(Ordering::Relaxed))
+    shared.changes().saturating_sub(shared.saved_changes.load(Ordering::Relaxed))
 }
 
 impl Replication {

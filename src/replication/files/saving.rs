@@ -211,7 +211,7 @@ impl Replication {
         if saving.snapshot.stage == Stage::Starting {
             return saving.snapshot.put_off(chunk);
         }
-        saving.snapshot.chunk(chunk, self.shared.shards());
+        saving.snapshot.chunk(chunk);
         self.write_snapshot();
         self.finish_snapshot(io);
     }

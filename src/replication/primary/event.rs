@@ -223,7 +223,6 @@ pub enum Action {
 /// The configuration, as far as it matters here.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    pub shards: usize,
     pub backlog_bytes: u64,
     /// 0 keeps it for ever.
     pub backlog_ttl_s: u64,
@@ -240,7 +239,6 @@ impl Default for Settings {
     /// Redis's defaults.
     fn default() -> Settings {
         Settings {
-            shards: 1,
             backlog_bytes: 1 << 20,
             backlog_ttl_s: 3600,
             ping_period_s: 10,

@@ -118,7 +118,7 @@ impl Primary {
             Stage::Running | Stage::Whole => {}
         }
         let had = snapshot.end();
-        if snapshot.chunk(chunk, self.settings.shards) {
+        if snapshot.chunk(chunk) {
             info!("Background RDB transfer terminated with success");
         }
         for link in self.links.values_mut() {

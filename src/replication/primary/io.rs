@@ -81,9 +81,9 @@ pub struct PrimarySide {
 }
 
 impl PrimarySide {
-    pub fn new(config: &Config, id: String, shards: usize) -> PrimarySide {
+    pub fn new(config: &Config, id: String) -> PrimarySide {
         PrimarySide {
-            machine: Primary::new(id, settings(config, shards), 0),
+            machine: Primary::new(id, settings(config), 0),
             started: Instant::now(),
             sockets: HashMap::new(),
             links: HashMap::new(),
@@ -93,15 +93,15 @@ impl PrimarySide {
             over_with_cut: None,
             when_demoted: None,
             fails_over: false,
-            granted: vec![0; shards],
+            granted: Vec::new(),
             granted_of: 0,
             spools: None,
         }
     }
 
-    pub fn set_config(&mut self, config: &Config, shards: usize) {
+    pub fn set_config(&mut self, config: &Config) {
         let now_ms = self.now_ms();
-        self.machine.set_settings(settings(config, shards), now_ms);
+        self.machine.set_settings(settings(config), now_ms);
     }
 
     /// Milliseconds since the executor began.
@@ -115,9 +115,8 @@ impl PrimarySide {
     }
 }
 
-fn settings(config: &Config, shards: usize) -> Settings {
+fn settings(config: &Config) -> Settings {
     Settings {
-        shards,
         backlog_bytes: config.repl_backlog_size,
         backlog_ttl_s: config.repl_backlog_ttl,
         ping_period_s: config.repl_ping_replica_period.into(),
@@ -464,7 +463,7 @@ impl Replication {
                 unix_s: clock::unix_ms() / 1000,
                 used_memory: memory::used_bytes(),
                 databases: replication.config.databases,
-                shards: replication.shared.shards() as u32,
+                shards: io.shards() as u32,
                 sizes: figures.sizes(),
                 libraries: figures.libraries.get().cloned().unwrap_or_default(),
             };
@@ -497,6 +496,7 @@ impl Replication {
             self.grant(io);
             self.primary.granted_of = id;
         }
+        self.primary.granted.resize(io.shards(), 0);
         self.primary.granted[shard] += bytes;
     }
 

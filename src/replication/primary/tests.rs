@@ -43,7 +43,11 @@ struct World {
 }
 
 fn settings() -> Settings {
-    Settings { shards: SHARDS, diskless_delay_s: 0, ..Settings::default() }
+    Settings { diskless_delay_s: 0, ..Settings::default() }
+}
+
+fn header() -> SnapshotHeader {
+    SnapshotHeader { shards: SHARDS as u32, ..SnapshotHeader::default() }
 }
 
 fn capabilities() -> ReplicaCapabilities {
@@ -208,7 +212,7 @@ impl World {
     fn cut(&mut self) {
         let snapshot = self.snapshots.last().expect("asked for").0;
         let at = CutAt::Number(self.next_number);
-        self.tell(Event::Cut { snapshot, at, header: SnapshotHeader::default() });
+        self.tell(Event::Cut { snapshot, at, header: header() });
     }
 
     fn chunk(&mut self, shard: usize, data: &[u8], last: bool) {
@@ -355,7 +359,7 @@ fn the_cut_is_found_whatever_comes_before_it_is_told() {
     world.tell(Event::Log(c));
     world.tell(Event::Log(a));
     let (snapshot, at) = (world.snapshots[1].0, CutAt::Number(2));
-    world.tell(Event::Cut { snapshot, at, header: SnapshotHeader::default() });
+    world.tell(Event::Cut { snapshot, at, header: header() });
     world.chunk(0, b"", true);
     assert_eq!(world.take_text(2), "", "the place of the cut is not known yet");
     world.tell(Event::Log(d));
@@ -379,7 +383,7 @@ fn the_cut_is_found_among_batches_that_are_already_in_the_stream() {
         world.write(0, &["DEL", key]);
     }
     let (snapshot, at) = (world.snapshots[1].0, CutAt::Number(1));
-    world.tell(Event::Cut { snapshot, at, header: SnapshotHeader::default() });
+    world.tell(Event::Cut { snapshot, at, header: header() });
     (0..SHARDS).for_each(|shard| world.chunk(shard, b"", true));
     let stream = world.take_text(1);
     let cut = (select("0") + &command(&["DEL", "a"])).len();
@@ -899,7 +903,7 @@ fn a_replica_passes_its_primarys_stream_on() {
     world.tell(Event::Stream(b"verbatim"));
     world.join(2);
     let (snapshot, at) = (world.snapshots[0].0, CutAt::Offset { offset: 1004, db: 5 });
-    world.tell(Event::Cut { snapshot, at, header: SnapshotHeader::default() });
+    world.tell(Event::Cut { snapshot, at, header: header() });
     (0..SHARDS).for_each(|shard| world.chunk(shard, b"", true));
     let rdb = check_full_sync(&world.take(2), &id, 1004);
     let aux = b"\x0erepl-stream-db\xc0\x05";

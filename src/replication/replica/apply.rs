@@ -228,6 +228,7 @@ impl Applier {
     /// Shards have other slots. Only while nothing is outstanding.
     pub fn set_slots(&mut self, slots: SlotMap) {
         debug_assert!(self.is_idle());
+        self.open.resize_with(slots.cores(), || None);
         self.slots = slots;
     }
 

@@ -152,6 +152,7 @@ impl Loader {
     /// Shards have other slots. Only before anything is fed.
     pub fn set_slots(&mut self, slots: SlotMap) {
         debug_assert_eq!(self.taken, 0);
+        self.runs.resize_with(slots.cores(), Run::default);
         self.slots = slots;
     }
 

@@ -122,7 +122,7 @@ impl Replication {
 
     /// The payload begins: how it is to be loaded depends on whether there are keys.
     pub(super) fn sync_begins(&mut self, io: &mut ShardIo, size: Option<u64>) {
-        let shards = self.shared.shards();
+        let shards = io.shards();
         let Some(sync) = &mut self.replica.sync else { return };
         sync.size = size;
         sync.stage = Stage::Deciding { waiting: shards, keys: 0 };

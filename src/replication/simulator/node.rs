@@ -153,8 +153,7 @@ pub struct Node {
 
 impl Node {
     pub fn new(id: usize, shards: usize, world: &World) -> Node {
-        let mut settings = world.settings.clone();
-        settings.shards = shards;
+        let settings = world.settings.clone();
         let mut writes = Writes::default();
         writes.restart(0, State::new());
         Node {

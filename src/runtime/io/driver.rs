@@ -5,7 +5,6 @@ use std::os::fd::RawFd;
 
 use super::socket_table::Open;
 use super::{Event, SocketId};
-use crate::runtime::ExecutorId;
 use crate::runtime::ring::{self, Wait};
 use crate::runtime::socket::Socket;
 
@@ -43,8 +42,8 @@ pub trait Driver {
     /// Closes the socket, which is free when the kernel has let go of it. What was given to it before is sent as far as there is room.
     fn close(&mut self, open: &mut Open, id: SocketId);
 
-    /// Wakes an executor that sleeps; in that ring, if it has one.
-    fn wake(&mut self, to: ExecutorId, ring: Option<RawFd>);
+    /// Wakes an executor that sleeps; in that ring, if it has one, else by its event descriptor.
+    fn wake(&mut self, event_fd: RawFd, ring: Option<RawFd>);
 
     /// Hands over what cannot wait for [`Driver::enter`], as that may sleep.
     fn hand_over(&mut self, open: &mut Open);

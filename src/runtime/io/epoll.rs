@@ -25,7 +25,7 @@ use super::{Event, SocketId};
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, ACCEPTS_A_TICK, READY_EVENTS};
 use crate::runtime::ring::Wait;
 use crate::runtime::socket::{Outgoing, Receiving, Socket};
-use crate::runtime::{ExecutorId, descriptor, signal};
+use crate::runtime::{descriptor, signal};
 
 /// Whom an event is for, in the top byte of its data; below are a generation and an index, or a token.
 #[repr(u8)]
@@ -76,7 +76,6 @@ pub struct Epoll {
     to_send: Vec<SocketId>,
     /// Listeners that rest after an accept that failed.
     resting: Vec<(Instant, usize)>,
-    event_fds: Vec<RawFd>,
     /// The kernel takes times to sleep in nanoseconds (`epoll_pwait2`, Linux 5.11).
     exact: bool,
     /// A failure that the executor cannot outlive.
@@ -87,7 +86,7 @@ pub struct Epoll {
 }
 
 impl Epoll {
-    pub fn new(own: ExecutorId, event_fds: Vec<RawFd>) -> io::Result<Epoll> {
+    pub fn new(event_fd: RawFd) -> io::Result<Epoll> {
         // SAFETY: a plain system call; the descriptor is checked and then owned.
         let epoll = unsafe {
             match libc::epoll_create1(libc::EPOLL_CLOEXEC) {
@@ -105,14 +104,13 @@ impl Epoll {
             quiet: 0,
             to_send: Vec::new(),
             resting: Vec::new(),
-            event_fds,
             exact: true,
             broken: None,
             skipped: false,
             waits: 0,
         };
         // By edge, each write to it is an event, and nobody has to read it.
-        epoll.control(libc::EPOLL_CTL_ADD, epoll.event_fds[own], READABLE | BY_EDGE, token_data(Source::Wakeup, 0))?;
+        epoll.control(libc::EPOLL_CTL_ADD, event_fd, READABLE | BY_EDGE, token_data(Source::Wakeup, 0))?;
         Ok(epoll)
     }
 
@@ -448,8 +446,8 @@ impl Driver for Epoll {
         drop(unsafe { OwnedFd::from_raw_fd(socket.fd) });
     }
 
-    fn wake(&mut self, to: ExecutorId, _: Option<RawFd>) {
-        signal::raise(self.event_fds[to]);
+    fn wake(&mut self, event_fd: RawFd, _: Option<RawFd>) {
+        signal::raise(event_fd);
     }
 
     fn hand_over(&mut self, open: &mut Open) {

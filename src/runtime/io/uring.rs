@@ -14,7 +14,7 @@ use crate::runtime::activity::Activity;
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, RECEIVE_BUFFERS};
 use crate::runtime::ring::{BUFFER_GROUP, Ring, Wait};
 use crate::runtime::socket::{Outgoing, Receiving, Socket};
-use crate::runtime::{ExecutorId, descriptor, signal};
+use crate::runtime::{descriptor, signal};
 
 /// The kinds of operations, in the top byte of a completion's user data.
 #[repr(u8)]
@@ -56,11 +56,10 @@ pub struct Uring {
     /// Sockets that found no receive buffer, in the order in which they get one.
     starved: VecDeque<SocketId>,
     watched: Vec<(u32, RawFd)>,
-    own: ExecutorId,
-    /// By executor: what wakes it where a ring message cannot.
-    event_fds: Vec<RawFd>,
-    /// Executors to which a ring message failed: woken by their event descriptor from then on.
-    slow_wake: Vec<bool>,
+    /// What wakes this executor where a ring message cannot.
+    event_fd: RawFd,
+    /// The event descriptors of executors to which a ring message failed: they are woken by those from then on.
+    slow_wake: Vec<RawFd>,
     activity: Activity,
     /// Sends were pushed since the ring was last entered.
     sends: bool,
@@ -75,15 +74,14 @@ pub struct Uring {
 }
 
 impl Uring {
-    pub fn new(ring: Ring, own: ExecutorId, event_fds: Vec<RawFd>) -> Uring {
+    pub fn new(ring: Ring, event_fd: RawFd) -> Uring {
         let mut uring = Uring {
             ring,
             left: 0,
             starved: VecDeque::new(),
             watched: Vec::new(),
-            own,
-            slow_wake: vec![false; event_fds.len()],
-            event_fds,
+            event_fd,
+            slow_wake: Vec::new(),
             activity: Activity::new(),
             sends: false,
             is_entered: false,
@@ -116,7 +114,7 @@ impl Uring {
     }
 
     fn poll_own_event_fd(&mut self) {
-        self.poll(self.event_fds[self.own], token_data(Op::Woken, 0));
+        self.poll(self.event_fd, token_data(Op::Woken, 0));
     }
 
     fn push_send(&mut self, id: SocketId, socket: &mut Socket) {
@@ -168,13 +166,13 @@ impl Uring {
             op if op == Op::Accept as u8 => self.complete_accept(open, id.index as usize, result, flags),
             op if op == Op::WakeUp as u8 => {
                 // The kernel cannot post to that ring.
-                let to = id.index as usize;
-                self.slow_wake[to] = true;
-                signal::raise(self.event_fds[to]);
+                let event_fd = id.index as RawFd;
+                self.slow_wake.push(event_fd);
+                signal::raise(event_fd);
                 Completed::Nothing
             }
             op if op == Op::Woken as u8 => {
-                signal::take(self.event_fds[self.own]);
+                signal::take(self.event_fd);
                 if !cqueue::more(flags) {
                     self.poll_own_event_fd();
                 }
@@ -392,12 +390,12 @@ impl Driver for Uring {
         self.finish_close(open, id);
     }
 
-    fn wake(&mut self, to: ExecutorId, ring: Option<RawFd>) {
-        let Some(fd) = ring.filter(|fd| !self.slow_wake[to] && *fd != self.ring.fd()) else {
-            return signal::raise(self.event_fds[to]);
+    fn wake(&mut self, event_fd: RawFd, ring: Option<RawFd>) {
+        let Some(fd) = ring.filter(|fd| !self.slow_wake.contains(&event_fd) && *fd != self.ring.fd()) else {
+            return signal::raise(event_fd);
         };
         let message = opcode::MsgRingData::new(types::Fd(fd), 0, token_data(Op::Ignore, 0), None);
-        self.push(message.build().flags(squeue::Flags::SKIP_SUCCESS), token_data(Op::WakeUp, to as u32));
+        self.push(message.build().flags(squeue::Flags::SKIP_SUCCESS), token_data(Op::WakeUp, event_fd as u32));
     }
 
     /// Sends are complete when they are submitted, as a rule. To sleep at once, until something else happens beside them, would take a timer, and to arm one is

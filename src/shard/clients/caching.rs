@@ -29,6 +29,7 @@ const CHANNEL: &str = "__redis__:invalidate";
 pub type FlushId = (usize, u64);
 
 /// Client-side caching, as far as one core has to do with it.
+#[derive(Default)]
 pub struct Caching {
     /// Who has read which of this core's keys.
     pub table: Table,
@@ -48,17 +49,8 @@ pub struct Caching {
 }
 
 impl Caching {
-    pub fn new(shards: usize) -> Caching {
-        Caching {
-            table: Table::default(),
-            prefixes: Prefixes::default(),
-            clients: 0,
-            texts: Texts::default(),
-            outgoing: (0..shards).map(|_| Messages::default()).collect(),
-            passed_over: 0,
-            flushes_begun: 0,
-            flushes: Vec::new(),
-        }
+    pub fn set_shards(&mut self, shards: usize) {
+        self.outgoing.resize_with(shards, Messages::default);
     }
 
     /// Whether changes to this core's keys matter to anybody.
@@ -216,7 +208,7 @@ impl Shard {
             flushes.len() - 1
         });
         flushes[at].1 += 1;
-        if flushes[at].1 < self.shared.shards() {
+        if flushes[at].1 < self.slots.cores() {
             return;
         }
         flushes.swap_remove(at);
@@ -285,7 +277,7 @@ impl Shard {
         let own = std::mem::take(&mut caching.outgoing[self.id]);
         caching.passed_over = 0;
         self.on_told(io, self.id, &own);
-        for core in (0..self.shared.shards()).filter(|core| *core != self.id) {
+        for core in (0..self.shards()).filter(|core| *core != self.id) {
             if self.caching.outgoing[core].is_empty() {
                 continue;
             }

@@ -96,7 +96,7 @@ impl Shard {
 
     /// The active shard with the fewest clients; this one if it is among them.
     fn emptiest(&self) -> usize {
-        let count = |shard: usize| self.shared.clients[shard].0.load(Ordering::Relaxed);
+        let count = |shard: usize| self.shared.of(shard).clients.load(Ordering::Relaxed);
         let (active, avoided) = (self.shared.active_shards(), self.shared.avoided.load(Ordering::Relaxed));
         (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != self.id)).unwrap_or(self.id)
     }
@@ -383,7 +383,7 @@ impl Shard {
         if !self.clients.has_throttled() && !self.batches.has_held_back() && !self.gates.behind {
             return;
         }
-        if (0..self.shared.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || self.is_bus_behind(io) {
+        if (0..self.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || self.is_bus_behind(io) {
             // Nobody tells when that has left.
             io.look_again();
             return;

@@ -6,7 +6,7 @@
 use crate::commands::replication::ReplicaCapabilities;
 use crate::commands::{Handler, Server};
 use crate::resp::Args;
-use crate::runtime::SocketId;
+use crate::runtime::{REPLICATION, SocketId};
 use crate::session::client::{Client, Connection, Kept, PauseReason};
 use crate::shard::{Handover, Message, Shard, ShardIo};
 
@@ -42,7 +42,7 @@ impl Shard {
             request,
             rest: std::mem::take(&mut input.bytes).to_vec(),
         };
-        io.post(self.shared.shards(), Message::Handover(Box::new(handover)));
+        io.post(REPLICATION, Message::Handover(Box::new(handover)));
     }
 
     /// Takes a connection out of everything that knows it on this core.

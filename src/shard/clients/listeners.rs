@@ -71,6 +71,15 @@ pub fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, 
     }
 }
 
+/// Whether shards that are to be added could open their ports of `core-endpoints`.
+pub fn check_core_ports(config: &Config, shards: Range<usize>) -> Result<(), String> {
+    let nothing = [Vec::new()];
+    shards.filter(|_| config.core_endpoints).try_for_each(|shard| {
+        let mut opening = Opening::new(config, &nothing, Duration::ZERO);
+        opening.open_port(config, core_port(config, shard)?, 0..1, LISTENER_CORE).map(drop)
+    })
+}
+
 /// Where a shard listens for TCP connections.
 pub fn held(io: &ShardIo) -> Vec<(u32, Held)> {
     let mut held = Vec::new();
@@ -122,13 +131,16 @@ fn open_tcp(config: &Config, held: &[Vec<(u32, Held)>], free_within: Duration) -
     }
     if config.core_endpoints {
         for shard in 0..shards {
-            let port = config.core_port(shard as u32).ok_or_else(|| {
-                format!("core-port-base leaves no port for shard {shard}: ports end at 65535. Choose a lower one.")
-            })?;
-            opening.open_port(config, port, shard..shard + 1, LISTENER_CORE)?;
+            opening.open_port(config, core_port(config, shard)?, shard..shard + 1, LISTENER_CORE)?;
         }
     }
     Ok(opening.new)
+}
+
+fn core_port(config: &Config, shard: usize) -> Result<u16, String> {
+    config.core_port(shard as u32).ok_or_else(|| {
+        format!("core-port-base leaves no port for shard {shard}: ports end at 65535. Choose a lower one.")
+    })
 }
 
 /// Listeners that are being opened.

@@ -115,7 +115,7 @@ impl Shard {
         if self.id == 0 && busy.len() == 1 {
             return;
         }
-        let counts = self.shared.clients.iter().map(|count| count.0.load(Ordering::Relaxed));
+        let counts = (0..busy.len()).map(|shard| self.shared.of(shard).clients.load(Ordering::Relaxed));
         let cores: Vec<_> =
             busy.iter().zip(counts).map(|(&busy, connections)| CoreState { busy, connections }).collect();
         let candidates = self.weigh_clients(io, cores.get(self.id));

@@ -169,19 +169,25 @@ fn encode(out: &mut Out, proto: Proto, kind: Kind, pattern: Option<&Bytes>, chan
 }
 
 impl PubSub {
-    pub fn new(here: usize, cores: usize) -> PubSub {
+    pub fn new(here: usize) -> PubSub {
         PubSub {
-            registry: Registry::new(here, cores),
-            outgoing: (0..cores).map(|_| None).collect(),
+            registry: Registry::new(here, 0),
+            outgoing: Vec::new(),
             spare: Vec::new(),
             waiting: Slab::new(),
             pushed: Vec::new(),
             pushes: false,
             gathered: 0,
-            reach: vec![0; cores],
+            reach: Vec::new(),
             encoded: Default::default(),
             late: Vec::new(),
         }
+    }
+
+    pub fn set_shards(&mut self, shards: usize) {
+        self.registry.set_cores(shards);
+        self.outgoing.resize_with(shards, || None);
+        self.reach.resize(shards, 0);
     }
 
     /// Keeps what the client at work is to be told behind the reply to its command.

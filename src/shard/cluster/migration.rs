@@ -11,7 +11,7 @@ use crate::commands::{Error, Outcome, clipped};
 use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, OwnedArgs, Proto};
-use crate::runtime::Core;
+use crate::runtime::{Core, REPLICATION};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
 use crate::shard::control::Control;
@@ -76,7 +76,7 @@ pub enum Report {
 /// The slots that are being imported.
 #[derive(Default)]
 pub struct Importing {
-    slots: Option<SlotSet>,
+    pub slots: Option<SlotSet>,
     /// When they are next named in the journal; only on the first shard.
     note_at_ms: Option<u64>,
 }
@@ -213,7 +213,7 @@ impl Shard {
         for request in &batch.requests {
             reply.clear();
             self.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
-            let response = self.run_request(io, self.shared.shards(), request, &batch.args(request), &mut reply);
+            let response = self.run_request(io, REPLICATION, request, &batch.args(request), &mut reply);
             if reply.buf.starts_with(b"-OOM") {
                 return Err(OUT_OF_MEMORY.to_owned());
             } else if response.result != CallResult::Ok {

@@ -40,7 +40,7 @@ pub(super) struct ClusterPart {
 
 impl ClusterPart {
     /// Until the first one comes, that of a node without slots.
-    pub fn topology(&self) -> &Topology {
+    pub fn topology(&self) -> &Arc<Topology> {
         &self.view.topology
     }
 }

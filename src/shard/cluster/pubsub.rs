@@ -13,6 +13,7 @@ use tracing::warn;
 use super::route::View;
 use crate::cluster::Publication;
 use crate::pubsub::Kind;
+use crate::runtime::REPLICATION;
 use crate::shard::control::{ClusterControl, Control};
 use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, UNDELIVERED_BUS_BYTES, UNTAKEN_FOR_BUS};
 use crate::shard::{Notice, Shard, ShardIo};
@@ -86,7 +87,7 @@ impl Shard {
     }
 
     pub(in crate::shard) fn is_bus_behind(&self, io: &ShardIo) -> bool {
-        self.gates.cluster && io.untaken(self.shared.shards()) > UNTAKEN_FOR_BUS
+        self.gates.cluster && io.untaken(REPLICATION) > UNTAKEN_FOR_BUS
     }
 
     /// Delivers what was published on other nodes to the subscribers of all cores.
@@ -95,7 +96,7 @@ impl Shard {
             self.publish_now(io, if *is_sharded { Kind::ShardChannel } else { Kind::Channel }, channel, message);
         }
         self.post_publications(io);
-        for core in 0..self.shared.shards() {
+        for core in 0..self.shards() {
             if io.untaken(core) > 0 {
                 self.notify(io, core, Notice::BusMessagesDelivered(batch.clone()));
             }

@@ -73,7 +73,7 @@ pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
             done.await;
         })
     };
-    for answer in (0..core.with(|shard, _| shard.shared.shards())).map(ask).collect::<Vec<_>>() {
+    for answer in (0..core.with(|shard, _| shard.shards())).map(ask).collect::<Vec<_>>() {
         answer.await;
     }
 }

@@ -76,7 +76,7 @@ pub struct Eviction {
     pub is_on: bool,
     /// A command of this tick found memory above the limit.
     is_wanted: bool,
-    /// When `Shared::evictable` was last told of this core; 0 while it holds a guess.
+    /// When `PerShard::evictable` was last told of this core; 0 while it holds a guess.
     told_ms: u64,
     /// This thread's memory in use when it found the node's full.
     bytes_when_full: i64,
@@ -130,7 +130,7 @@ impl Shard {
     /// A core without evictable keys counts as having one from before the command that may create it until the end of the tick. Otherwise another core
     /// could find the memory filled by that key, and refuse a write as nothing can go.
     fn expect_evictable(&mut self) {
-        let evictable = &self.shared.evictable[self.id].0;
+        let evictable = &self.shared.of(self.id).evictable;
         if evictable.load(Ordering::Relaxed) > 0 {
             return;
         }
@@ -220,8 +220,8 @@ impl Shard {
     /// How many entries this core evicts in one go: more, the more of all keys are its own, so that a skewed key space shrinks where it is
     /// large. One at least, so that no core grows while memory is above the limit.
     fn eviction_share(&self, entries: usize) -> usize {
-        let count = |shard: usize| self.shared.evictable[shard].0.load(Ordering::Relaxed);
-        let all: usize = (0..self.shared.shards()).map(count).sum();
+        let count = |shard: usize| self.shared.of(shard).evictable.load(Ordering::Relaxed);
+        let all: usize = (0..self.shards()).map(count).sum();
         if all == 0 {
             return entries;
         }
@@ -231,7 +231,7 @@ impl Shard {
 
     /// Whether some core has a key that may go, or is about to free something.
     fn can_shrink(&self) -> bool {
-        (0..self.shared.shards()).any(|shard| self.shared.evictable[shard].0.load(Ordering::Relaxed) > 0)
+        (0..self.shards()).any(|shard| self.shared.of(shard).evictable.load(Ordering::Relaxed) > 0)
     }
 
     /// Starts to evict down to the limit, if memory is above it, also if no client sends a command.
@@ -294,7 +294,7 @@ impl Shard {
             PolicyKind::NoEviction => 0,
             kind => self.data.keyspace.evictable(kind.is_volatile()),
         };
-        self.shared.evictable[self.id].0.store(keys + self.waiting_to_be_freed(), Ordering::Relaxed);
+        self.shared.of(self.id).evictable.store(keys + self.waiting_to_be_freed(), Ordering::Relaxed);
     }
 
     /// Ends a tick while `maxmemory` is set: tells the others what could go here, and, if memory was above the limit, asks fuller cores
@@ -307,9 +307,9 @@ impl Shard {
         if !wanted {
             return;
         }
-        let count = |shard: usize| self.shared.evictable[shard].0.load(Ordering::Relaxed);
+        let count = |shard: usize| self.shared.of(shard).evictable.load(Ordering::Relaxed);
         let own = count(self.id);
-        for shard in (0..self.shared.shards()).filter(|shard| *shard != self.id && count(*shard) > own) {
+        for shard in (0..self.shards()).filter(|shard| *shard != self.id && count(*shard) > own) {
             io.post(shard, Message::Notice(Box::new(Notice::Evict)));
         }
     }

@@ -9,47 +9,35 @@
 //! many.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::commands::keys;
 use crate::resp::{Args, Out};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
-use crate::shard::Shard;
 use crate::shard::call::{Call, Route};
+use crate::shard::{Shard, Shared};
 use crate::slots;
 use crate::transaction::locks::{Claims, Mode};
 
 /// Places for the last writes of keys: with some hundred writes that wait for a sync, fewer than one read in a hundred is taken for one of them.
 const PLACES: usize = 1 << 15;
 
-/// What all executors know of the append-only file.
-pub struct OnDisk {
-    /// All batches of the log below this number are there. The highest number while no reply is to wait.
-    below: AtomicU64,
-    /// Cores that wait for more.
-    awaited: Vec<AtomicBool>,
-}
-
-impl OnDisk {
-    pub fn new(shards: usize) -> OnDisk {
-        OnDisk { below: AtomicU64::new(0), awaited: (0..shards).map(|_| AtomicBool::new(false)).collect() }
+impl Shared {
+    fn on_disk_below(&self) -> u64 {
+        self.on_disk.load(Ordering::SeqCst)
     }
 
-    fn below(&self) -> u64 {
-        self.below.load(Ordering::SeqCst)
+    /// The core is told when there is more on disk. Whoever says so looks once more at what there is.
+    fn awaits_disk(&self, shard: usize) {
+        self.of(shard).awaits_disk.store(true, Ordering::SeqCst);
     }
 
-    /// The core is told when there is more. Whoever says so looks once more at what there is.
-    fn awaits(&self, shard: usize) {
-        self.awaited[shard].store(true, Ordering::SeqCst);
-    }
-
-    /// Everything below that number is there; the cores that are to be told.
-    pub fn set_below(&self, below: u64) -> impl Iterator<Item = usize> {
-        self.below.store(below, Ordering::SeqCst);
-        let waits = |awaited: &AtomicBool| awaited.load(Ordering::SeqCst) && awaited.swap(false, Ordering::SeqCst);
-        self.awaited.iter().enumerate().filter(move |(_, awaited)| waits(awaited)).map(|(shard, _)| shard)
+    /// Everything below that number is on disk; which of so many shards are to be told.
+    pub fn set_on_disk(&self, below: u64, shards: usize) -> impl Iterator<Item = usize> {
+        self.on_disk.store(below, Ordering::SeqCst);
+        let waits = |awaits: &AtomicBool| awaits.load(Ordering::SeqCst) && awaits.swap(false, Ordering::SeqCst);
+        (0..shards).filter(move |shard| waits(&self.of(*shard).awaits_disk))
     }
 }
 
@@ -100,7 +88,7 @@ impl Shard {
     /// A command has run over keys: whether its reply tells of what is not on disk.
     #[inline(never)]
     pub(in crate::shard) fn tells_of_unsaved(&mut self, call: &Call, args: &Args<'_>, changed: bool) -> bool {
-        let below = self.shared.on_disk.below();
+        let below = self.shared.on_disk_below();
         let (unsaved, keyspace) = (&mut self.data.unsaved, &self.data.keyspace);
         unsaved.advance(below);
         let (open, saved) = (unsaved.open(), unsaved.saved);
@@ -136,7 +124,7 @@ impl Shard {
 
     /// Whether keys that are lent to another core may have writes that are not on disk.
     pub(in crate::shard) fn lends_unsaved(&mut self, claims: &Claims) -> bool {
-        let (below, unsaved) = (self.shared.on_disk.below(), &mut self.data.unsaved);
+        let (below, unsaved) = (self.shared.on_disk_below(), &mut self.data.unsaved);
         unsaved.advance(below);
         let saved = unsaved.saved;
         unsaved.elsewhere > below
@@ -168,9 +156,9 @@ impl Shard {
 
     /// Takes what a client may be sent now.
     pub(in crate::shard) fn take_saved_output(&mut self, client: &mut Client) -> Option<Out> {
-        let (output, on_disk) = (&mut client.output, &self.shared.on_disk);
+        let (output, shared) = (&mut client.output, &self.shared);
         if let Some(unsaved) = &output.unsaved {
-            let is_saved = unsaved.0 <= on_disk.below();
+            let is_saved = unsaved.0 <= shared.on_disk_below();
             return output.unsaved.take_if(|_| is_saved).map(|unsaved| unsaved.1);
         }
         let out = std::mem::take(&mut output.ready);
@@ -179,8 +167,8 @@ impl Shard {
         }
         // All batches that it can tell of are closed, on whatever core.
         let number = self.shared.sequencer.next();
-        on_disk.awaits(self.id);
-        if number <= on_disk.below() {
+        shared.awaits_disk(self.id);
+        if number <= shared.on_disk_below() {
             return Some(out);
         }
         output.unsaved = Some(Box::new((number, out)));
@@ -191,7 +179,7 @@ impl Shard {
     /// More is on disk: those who have waited for that get their replies.
     pub(in crate::shard) fn release_saved(&mut self) {
         loop {
-            let below = self.shared.on_disk.below();
+            let below = self.shared.on_disk_below();
             self.data.unsaved.advance(below);
             while let Some((number, socket)) = self.data.unsaved.waiting.front().copied()
                 && number <= below
@@ -202,8 +190,8 @@ impl Shard {
             if self.data.unsaved.waiting.is_empty() {
                 return self.set_gates();
             }
-            self.shared.on_disk.awaits(self.id);
-            if self.shared.on_disk.below() == below {
+            self.shared.awaits_disk(self.id);
+            if self.shared.on_disk_below() == below {
                 return;
             }
         }

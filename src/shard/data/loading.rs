@@ -13,6 +13,7 @@ use crate::commands::Error;
 use crate::keyspace::{Incoming, KeyHash, Kind, NewCollection, NewStr, Policy, Value};
 use crate::rdb::frame::{Frame, decode_frame};
 use crate::rdb::{self, Reason, Record, Records, Text};
+use crate::runtime::REPLICATION;
 use crate::script::Libraries;
 use crate::shard::control::Control;
 use crate::shard::limits::MAX_STRING_BYTES;
@@ -137,9 +138,8 @@ impl Shard {
     /// Loads a parcel, and reports that to the replication executor.
     pub(in crate::shard) fn on_parcel(&mut self, io: &mut ShardIo, id: u64, parcel: &Parcel) {
         let loaded = self.load(id, parcel).map_err(|error| error.to_string());
-        let delay = loaded
-            .as_ref()
-            .map_or(Duration::ZERO, |keys| key_delay(self.config.key_load_delay, *keys, self.shared.shards()));
+        let delay =
+            loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(self.config.key_load_delay, *keys, self.shards()));
         let report = Control::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
         match (self.executor(), &mut self.data.load) {
             (Some((core, tasks)), Some(load)) if !delay.is_zero() => {
@@ -229,7 +229,7 @@ impl Shard {
             self.transactions.note_all_modified(database);
         }
         // The replication executor stands for whoever begins a flush.
-        self.tell_flush(io, (self.shared.shards(), moment));
+        self.tell_flush(io, (REPLICATION, moment));
     }
 }
 

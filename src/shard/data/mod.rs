@@ -33,8 +33,8 @@ pub struct Data {
     borrowed: Option<Box<Keyspace>>,
     pub log: Log,
     /// Whom the log is on for: replicas and files, and slots on their way to another node.
-    logs_for_stream: bool,
-    logs_for_export: bool,
+    pub logs_for_stream: bool,
+    pub logs_for_export: bool,
     pub importing: Importing,
     /// Changes to the data, as INFO's `rdb_changes_since_last_save`.
     pub changes: u64,

@@ -21,8 +21,8 @@ use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
 use crate::rdb::frame::{Contents, FrameEncoder};
 use crate::rdb::{Compression, Pieces};
-use crate::runtime::Core;
 use crate::runtime::task::{Receiver, Sender};
+use crate::runtime::{Core, REPLICATION};
 use crate::shard::control::Control;
 use crate::shard::{Message, Shard, ShardIo};
 use crate::snapshot::{Chunk, SnapshotFormat};
@@ -71,7 +71,7 @@ struct Sending {
 pub struct Snapshots {
     sending: Option<Sending>,
     /// No snapshot up to this one is wanted.
-    aborted: Option<u64>,
+    pub aborted: Option<u64>,
     /// How long the last one took that was sent whole.
     last_took_ms: Option<u64>,
 }
@@ -186,7 +186,7 @@ impl Shard {
                 }
             }
         };
-        let delay = key_delay(self.config.rdb_key_save_delay, chunk.records, self.shared.shards());
+        let delay = key_delay(self.config.rdb_key_save_delay, chunk.records, self.shards());
         self.send_chunk(io, chunk);
         self.count_snapshot();
         if self.gates.behind {
@@ -217,7 +217,7 @@ impl Shard {
     }
 
     fn post_chunk(&self, io: &mut ShardIo, chunk: Chunk) {
-        io.post(self.shared.shards(), Message::Chunk(Box::new(chunk)));
+        io.post(REPLICATION, Message::Chunk(Box::new(chunk)));
     }
 
     /// Forgets the snapshot that runs, if one does.

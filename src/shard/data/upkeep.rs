@@ -110,7 +110,7 @@ impl Shard {
         self.now_ms = clock::unix_ms();
         self.metrics.stats.sample_rates(clock::unix_us());
         self.metrics.stop_overdue_hot_keys(self.now_ms);
-        self.shared.changes[self.id].0.store(self.data.changes as usize, Ordering::Relaxed);
+        self.shared.of(self.id).changes.store(self.data.changes, Ordering::Relaxed);
         memory::peak_bytes();
         // What a burst has left for reuse goes by and by; a steady flow makes up for it at next to no cost.
         self.clients.shed();
@@ -131,7 +131,7 @@ impl Shard {
     /// After much was freed, what is left is moved together, and the allocator is told to give its pages back to the system, which it puts off otherwise.
     pub(in crate::shard) fn give_back_memory(&mut self) {
         let used = self.mark_memory();
-        let enough = (GIVE_BACK_BYTES / self.shared.shards() as i64).max(used / 4);
+        let enough = (GIVE_BACK_BYTES / self.shards() as i64).max(used / 4);
         let is_quiet = self.data.upkeep.garbage.is_empty() && lazy_free::is_empty();
         // What is freed behind a walk that is under way is left for the next one.
         if self.data.upkeep.highest_bytes - used >= enough && is_quiet && !self.data.upkeep.is_compacting {

@@ -7,6 +7,7 @@ use super::Data;
 use crate::commands::propagation::Propagated;
 use crate::journal::log::LogBlock;
 use crate::resp::Args;
+use crate::runtime::REPLICATION;
 use crate::shard::fanout::Call;
 use crate::shard::{Message, Shard, ShardIo};
 
@@ -121,7 +122,7 @@ impl Shard {
         self.note_closed(batch.number);
         self.metrics.stats.counters.journal_batches += 1;
         self.metrics.stats.counters.journal_bytes += batch.bytes.len() as u64;
-        io.post(self.shared.shards(), Message::Log(batch));
+        io.post(REPLICATION, Message::Log(batch));
         // It leaves before the replies: replicas are to have the write before its client can ask them for it.
         io.flush_messages();
         if self.shared.sequencer.is_behind() {

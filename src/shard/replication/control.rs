@@ -11,6 +11,8 @@ use crate::commands::replication::FailoverRequest;
 use crate::config::{Config, PrimaryAddress};
 use crate::observe::replication::Status;
 use crate::resp::{Out, OwnedArgs, Proto};
+use crate::runtime::Links;
+use crate::shard::Message;
 use crate::shard::fanout::Answer;
 use crate::shard::slot_moves::Hindrance;
 use crate::slots::{SlotMap, SlotSet};
@@ -151,6 +153,8 @@ pub enum Control {
     RestStream(Answer<Option<Hindrance>>),
     /// All shards go by this map now.
     SlotsMoved { slots: SlotMap, answer: Answer<()> },
+    /// The node has more shards, which have no slots in this map. `cpus`: where the replication executor is to run, if executors are pinned.
+    AddShards { links: Links<Message>, slots: SlotMap, cpus: Option<Vec<usize>>, answer: Answer<()> },
     /// The stream may go on. Answered when shards have what had come of it by now.
     ResumeStream(Answer<()>),
 

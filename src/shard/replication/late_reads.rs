@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::runtime::{self, SocketId};
+use crate::runtime::{self, REPLICATION, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::control::Control;
 use crate::shard::{Shard, ShardIo};
@@ -54,7 +54,7 @@ impl Shard {
         }
         if self.replication.late_reads.waiting.is_empty() {
             let fd = self.shared.upstream_fd.load(Ordering::Relaxed);
-            if fd < 0 || (runtime::unread_bytes(fd) == 0 && io.is_quiet(self.shared.shards())) {
+            if fd < 0 || (runtime::unread_bytes(fd) == 0 && io.is_quiet(REPLICATION)) {
                 self.replication.late_reads.due = false;
                 return false;
             }

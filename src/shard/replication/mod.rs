@@ -16,7 +16,7 @@ use crate::config::PrimaryAddress;
 pub struct Replication {
     role: role::Role,
     /// The target of the last change of role, which the configuration learns only afterwards.
-    primary: Option<PrimaryAddress>,
+    pub primary: Option<PrimaryAddress>,
     loading: role::Loading,
     applier: apply::Applier,
     late_reads: late_reads::LateReads,

@@ -264,7 +264,7 @@ async fn list(call: Rc<Call>) -> Result<Out, Error> {
 /// The connections of the replication executor.
 pub(super) async fn links(call: &Call) -> Result<Vec<ClientInfo>, Error> {
     let status = replication::status(call).await?;
-    let (now_ms, executor) = call.here(|shard, _| (shard.now(), shard.shared.shards()));
+    let (now_ms, executor) = call.here(|shard, _| (shard.now(), shard.shards()));
     let mut links: Vec<ClientInfo> = status.replicas.iter().map(|replica| describe_replica(replica, now_ms)).collect();
     let connected = status.link.as_ref().filter(|link| link.state == LinkState::Connected);
     links.extend(connected.map(|link| describe_primary(link, now_ms)));

@@ -171,9 +171,9 @@ impl Shard {
         } else {
             announced.clone()
         };
-        let nodes = (0..self.shared.shards()).map(|shard| CoreNode {
-            id: self.shared.node_ids[shard].clone(),
-            // Start-up has refused a base that leaves no port.
+        let nodes = (0..self.shards()).map(|shard| CoreNode {
+            id: self.shared.of(shard).node_id.clone(),
+            // Start-up and CONFIG SET have refused a base that leaves no port.
             port: self.config.core_port(shard as u32).unwrap_or(0),
             slots: self.slots.range_of(shard),
         });

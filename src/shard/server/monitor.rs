@@ -15,6 +15,7 @@ use crate::shard::limits::OUTPUT_PAUSE_BYTES;
 use crate::shard::{Notice, Shard, ShardIo};
 
 /// Who is shown all commands.
+#[derive(Default)]
 pub(in crate::shard) struct Monitors {
     /// How many each core has.
     everywhere: Vec<usize>,
@@ -23,8 +24,8 @@ pub(in crate::shard) struct Monitors {
 }
 
 impl Monitors {
-    pub(in crate::shard) fn new(shards: usize) -> Monitors {
-        Monitors { everywhere: vec![0; shards], here: Vec::new() }
+    pub(in crate::shard) fn set_shards(&mut self, shards: usize) {
+        self.everywhere.resize(shards, 0);
     }
 
     /// Whether any core has one.
@@ -58,7 +59,7 @@ impl Shard {
     }
 
     /// Tells every core how many monitors this one has.
-    fn announce_monitors(&mut self, io: &mut ShardIo) {
+    pub(in crate::shard) fn announce_monitors(&mut self, io: &mut ShardIo) {
         let count = self.monitors.here.len();
         self.notify_all(io, || Notice::Monitors(count));
     }
@@ -103,7 +104,7 @@ impl Shard {
     }
 
     pub(in crate::shard) fn send_to_monitors(&mut self, io: &mut ShardIo, line: &Out) {
-        for shard in 0..self.shared.shards() {
+        for shard in 0..self.shards() {
             if self.monitors.everywhere[shard] > 0 {
                 self.notify(io, shard, Notice::MonitorLine(Out::from(line.buf.clone())));
             }

@@ -176,7 +176,7 @@ impl Shard {
         let started = clock::ticks();
         let names = names(args);
         let fresh = unknown(&self.pubsub.registry, kind, client.socket, &names);
-        if self.shared.shards() > 1 && !fresh.is_empty() {
+        if self.shards() > 1 && !fresh.is_empty() {
             return self.start_call(client, id, args, move |call| subscribe(call, id, kind, fresh));
         }
         let mut out = Out::default();
@@ -200,7 +200,7 @@ impl Shard {
         let started = clock::ticks();
         let mut out = Out::default();
         let left = self.end_subscriptions(client, kind, args, &mut out);
-        if self.shared.shards() == 1 || left.is_empty() {
+        if self.shards() == 1 || left.is_empty() {
             self.confirm(client, &out);
             return self.book(client, id, args, started, out.len());
         }

@@ -46,7 +46,7 @@ impl Shard {
             return;
         }
         let own = self.id;
-        for executor in (0..io.executors()).filter(|executor| *executor != own) {
+        for executor in io.executors().filter(|executor| *executor != own) {
             io.post(executor, Message::Stop);
         }
         self.stop_serving(io);

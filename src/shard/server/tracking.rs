@@ -18,7 +18,7 @@ impl Shard {
     pub(super) fn client_tracking(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let request = TrackingRequest::parse(args);
         let broadcasts = matches!(&request.wanted, Ok(TrackingWanted::On(options)) if options.is_broadcast());
-        if self.shared.shards() > 1 && (broadcasts || request.redirect.is_some()) {
+        if self.shards() > 1 && (broadcasts || request.redirect.is_some()) {
             return self.start_call(client, id, args, tracking);
         }
         self.answer(client, id, args, |shard, client, out| {

@@ -17,7 +17,7 @@ use crate::journal::log::LogBatch;
 use crate::keyspace::{Dice, Next};
 use crate::net::Ends;
 use crate::observe::digest::key_digest;
-use crate::runtime::{Core, SocketId, testing};
+use crate::runtime::{Core, REPLICATION, SocketId, testing};
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
@@ -50,15 +50,16 @@ pub struct World {
 impl World {
     pub fn new(shards: usize) -> World {
         clock::simulated::set_step(0);
-        let shared = Arc::new(Shared::new(shards, random_hex(), false));
+        let shared = Arc::new(Shared::new(shards, random_hex(), std::sync::mpsc::channel().0));
         let commands = Arc::new(Commands::new());
         let mut config = Config::default();
         (config.databases, config.maxmemory_policy) = (2, MaxmemoryPolicy::AllkeysRandom);
         let config = Arc::new(config);
-        let mut ends = testing::mesh(shards + 1).expect("rings");
-        let replication = ends.pop().expect("one more than shards");
+        let mut ends = testing::mesh(shards).expect("rings");
+        let replication = ends.remove(0);
         let core = |(id, io)| {
-            let shard = Shard::new(id, shared.clone(), config.clone(), commands.clone(), 7);
+            let mut shard = Shard::new(id, SlotMap::even(shards), shared.clone(), config.clone(), commands.clone(), 7);
+            shard.take_first_role(false);
             let core = testing::core(shard, io);
             introduce(&core);
             core
@@ -153,12 +154,11 @@ impl World {
 
     /// A tick of one core, in which up to `most` messages of each other one arrive. Whether anything did.
     pub fn tick(&mut self, core: usize, mut most: impl FnMut() -> usize) -> bool {
-        let executors = self.cores.len() + 1;
         let moved = self.with(core, |shard, io| {
             let mut moved = shard.clients.has_runnable();
             let before = shard.metrics.command_began();
             shard.resume_waiting(io);
-            for from in (0..executors).filter(|from| *from != core) {
+            for from in (0..io.shards()).chain([REPLICATION]).filter(|from| *from != core) {
                 for _ in 0..most() {
                     let Some(message) = testing::take(io, from) else { break };
                     shard.on_message(io, from, message);

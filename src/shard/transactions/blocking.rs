@@ -125,7 +125,7 @@ impl Shard {
 
     /// Enters a waiter at the owners of its keys, which these are.
     fn send_wishes(&mut self, io: &mut ShardIo, waiter: Waiter, db: usize, args: &Args<'_>, block: &Block) {
-        let mut wishes: Vec<Vec<Wish>> = (0..self.shared.shards()).map(|_| Vec::new()).collect();
+        let mut wishes: Vec<Vec<Wish>> = (0..self.shards()).map(|_| Vec::new()).collect();
         for (at, argument) in block.keys.clone().enumerate() {
             let key = args.get(argument);
             let name = Name::new(db, self.data.keyspace.hasher().hash(key));

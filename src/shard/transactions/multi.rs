@@ -448,7 +448,7 @@ impl Shard {
         let command = self.commands.get(id);
         client.traffic.last_command = Some(id);
         match command.handler {
-            Handler::Data(_) if self.shared.shards() > 1 && looks_elsewhere(command.name, args) => {
+            Handler::Data(_) if self.shards() > 1 && looks_elsewhere(command.name, args) => {
                 self.sort_elsewhere(client, id, args);
             }
             Handler::Data(handler) => {

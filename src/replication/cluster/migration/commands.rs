@@ -158,7 +158,7 @@ impl Replication {
         let mut stream = Stream::new(0, 0);
         stream.set_databases(u16::try_from(self.config.databases).unwrap_or(u16::MAX));
         stream.feed(&handover.rest);
-        let intake = Intake::new(self.commands.clone(), job.slots.clone(), self.shared.shards());
+        let intake = Intake::new(self.commands.clone(), job.slots.clone(), io.shards());
         self.migrations.add(job, Link::accepted(socket), Side::Import(Box::new(Import { stream, intake, word: None })));
         self.migrations.hidden_is_outdated = true;
     }

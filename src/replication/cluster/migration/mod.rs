@@ -271,7 +271,7 @@ impl Replication {
         let shard = topology.primary.unwrap_or(Topology::MYSELF);
         let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(shard)).collect();
         if slots != *hidden {
-            (0..self.shared.shards()).for_each(|core| order(io, core, MigrationOrder::Hide(slots.clone())));
+            (0..io.shards()).for_each(|core| order(io, core, MigrationOrder::Hide(slots.clone())));
             *hidden = slots;
         }
     }
