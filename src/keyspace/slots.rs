@@ -25,7 +25,7 @@ impl Keyspace {
             return;
         }
         debug_assert!(self.lent.is_empty() && self.away.iter().all(|away| *away == 0), "keys are away");
-        self.tables.iter_mut().for_each(|table| table.change_slots(&self.slots, &slots));
+        Table::change_slots(&mut self.tables, &self.slots, &slots);
         self.sampler.clear();
         self.slots = slots;
     }
@@ -46,13 +46,15 @@ impl Keyspace {
 
     /// The slots that take more than `most` transfers each.
     pub fn large_slots(&self, most: usize) -> Vec<u16> {
+        /// Twice the factor by which an estimate can be too low.
+        const MARGIN: usize = 4;
         if self.transfers() <= most {
             return Vec::new();
         }
         let tables: Vec<_> = self.used_tables().collect();
         // Counting them all would mean a walk over every segment.
         let may_be_large =
-            |slot: &u16| 4 * tables.iter().map(|table| table.estimate_transfers(*slot)).sum::<usize>() > most;
+            |slot: &u16| MARGIN * tables.iter().map(|table| table.estimate_transfers(*slot)).sum::<usize>() > most;
         let is_large = |slot: &u16| self.transfers_of(&(*slot..slot + 1), most) > most;
         self.slots.iter().filter(may_be_large).filter(is_large).collect()
     }

@@ -29,7 +29,7 @@ use crate::commands::{Error, Outcome};
 use crate::keyspace::Moving;
 use crate::runtime::{Core, ExecutorId};
 use crate::session::batch::Batch;
-use crate::slots::{Handover, SLOTS, SlotMap};
+use crate::slots::{SLOTS, SlotHandover, SlotMap};
 use crate::tracking;
 use crate::transaction::checkout::for_each_claim;
 use crate::transaction::waiters::{MovedQueue, Waiter};
@@ -276,7 +276,7 @@ async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
 
 /// Hands over what belongs to other cores by this map.
 async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
-    for Handover { slots, to } in core.with(|shard, _| shard.slots.handovers(shard.id, map)) {
+    for SlotHandover { slots, to } in core.with(|shard, _| shard.slots.handovers(shard.id, map)) {
         let belongings = core.with(|shard, _| shard.take_belongings(&slots));
         ask(core, to, |shard, _| shard.take_in_belongings(belongings)).await;
     }
@@ -304,7 +304,7 @@ impl Shard {
 
     /// By how many slots the borders can move towards `target` while this core stays within [`TRANSFERS_A_STEP`]; at least by one.
     fn longest_step(&self, target: &SlotMap) -> u16 {
-        let of_handover = |Handover { slots, .. }: &Handover| {
+        let of_handover = |SlotHandover { slots, .. }: &SlotHandover| {
             let expiries = self.data.own_expiries.in_slots(slots).take(TRANSFERS_A_STEP + 1).count();
             let tracked = self.caching.table.keys().min(slots.len());
             self.data.keyspace.transfers_of(slots, TRANSFERS_A_STEP) + expiries + tracked

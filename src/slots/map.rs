@@ -35,7 +35,7 @@ struct Layout {
 
 /// Slots that have another core in the next map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Handover {
+pub struct SlotHandover {
     pub slots: Range<u16>,
     pub to: usize,
 }
@@ -153,13 +153,13 @@ impl SlotMap {
     }
 
     /// What `core` has to give away for the next map.
-    pub fn handovers(&self, core: usize, next: &SlotMap) -> Vec<Handover> {
+    pub fn handovers(&self, core: usize, next: &SlotMap) -> Vec<SlotHandover> {
         let mut handovers = Vec::new();
         for (mut rest, _) in self.runs().filter(|(_, owner)| *owner == core) {
             while !rest.is_empty() {
                 let (to, end) = next.run_from(rest.start);
                 if to != core {
-                    handovers.push(Handover { slots: rest.start..end.min(rest.end), to });
+                    handovers.push(SlotHandover { slots: rest.start..end.min(rest.end), to });
                 }
                 rest.start = end;
             }
@@ -266,7 +266,7 @@ mod tests {
             for _ in 0..=SLOTS / most + 6 {
                 let next = at.towards(&target, most);
                 for core in 0..6 {
-                    let handed = at.handovers(core, &next).into_iter().flat_map(|Handover { slots, to }| slots.map(move |slot| (slot, to)));
+                    let handed = at.handovers(core, &next).into_iter().flat_map(|SlotHandover { slots, to }| slots.map(move |slot| (slot, to)));
                     let own = at.slots_of(core);
                     let leaving: Vec<_> = own.iter().map(|slot| (slot, next.core_of(slot))).filter(|(_, to)| *to != core).collect();
                     prop_assert!(leaving.len() <= 2 * usize::from(most));

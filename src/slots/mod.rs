@@ -7,7 +7,7 @@ mod map;
 mod set;
 mod topology;
 
-pub use map::{Handover, SlotMap};
+pub use map::{SlotHandover, SlotMap};
 pub use set::SlotSet;
 pub use topology::{CoreEndpoint, Endpoint, NodeIndex, Topology};
 

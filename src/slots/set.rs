@@ -59,6 +59,10 @@ impl SlotSet {
         SlotSet(Box::new(std::array::from_fn(|at| self.0[at] | other.0[at])))
     }
 
+    pub fn intersection(&self, other: &SlotSet) -> SlotSet {
+        SlotSet(Box::new(std::array::from_fn(|at| self.0[at] & other.0[at])))
+    }
+
     pub fn difference(&self, other: &SlotSet) -> SlotSet {
         SlotSet(Box::new(std::array::from_fn(|at| self.0[at] & !other.0[at])))
     }

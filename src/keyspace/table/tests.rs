@@ -1,5 +1,5 @@
 use super::*;
-use crate::slots::{Handover, SLOTS, SlotMap, slot_of};
+use crate::slots::{SLOTS, SlotHandover, SlotMap, slot_of};
 use proptest::prelude::*;
 use std::time::Instant;
 
@@ -131,14 +131,14 @@ fn name(n: usize) -> String {
 /// Moves the keys of the cores 1 and 2 to where the next map has them, and checks both tables.
 fn move_slots(tables: &mut [Table; 2], hasher: &Hasher, map: &mut SlotMap, next: SlotMap) {
     let slots = [1, 2].map(|core| (map.slots_of(core), next.slots_of(core)));
-    tables.iter_mut().zip(&slots).for_each(|(table, (old, new))| table.change_slots(old, &old.union(new)));
+    tables.chunks_mut(1).zip(&slots).for_each(|(table, (old, new))| Table::change_slots(table, old, &old.union(new)));
     for giver in 0..2 {
-        for Handover { slots, to } in map.handovers(giver + 1, &next) {
+        for SlotHandover { slots, to } in map.handovers(giver + 1, &next) {
             let detached = tables[giver].detach(hasher, &slots);
             tables[to - 1].attach(hasher, detached);
         }
     }
-    tables.iter_mut().zip(&slots).for_each(|(table, (old, new))| table.change_slots(&old.union(new), new));
+    tables.chunks_mut(1).zip(&slots).for_each(|(table, (old, new))| Table::change_slots(table, &old.union(new), new));
     tables.iter().for_each(|table| table.check(hasher));
     *map = next;
 }

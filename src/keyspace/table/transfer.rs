@@ -143,11 +143,15 @@ impl Table {
         old
     }
 
-    /// The shard has other slots from now on. Nothing is in those that go.
-    pub fn change_slots(&mut self, old: &SlotSet, new: &SlotSet) {
-        self.set_range(&new.span());
-        if self.len > 0 {
-            old.difference(new).ranges().for_each(|gone| self.merge_within(&(*gone.start()..gone.end() + 1)));
+    /// Their shard has other slots from now on. Nothing is in those that go.
+    pub fn change_slots(tables: &mut [Table], old: &SlotSet, new: &SlotSet) {
+        let gone: Vec<_> = old.difference(new).ranges().map(|gone| *gone.start()..gone.end() + 1).collect();
+        let span = new.span();
+        for table in tables {
+            table.set_range(&span);
+            if table.len > 0 {
+                gone.iter().for_each(|gone| table.merge_within(gone));
+            }
         }
     }
 

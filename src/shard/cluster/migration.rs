@@ -260,8 +260,8 @@ impl Shard {
         if !self.data.importing.hides(&key) {
             return Some(key);
         }
-        let (keyspace, importing) = (&self.data.keyspace, &self.data.importing);
-        let visible: SlotSet = keyspace.slots().iter().filter(|slot| !importing.contains(*slot)).collect();
+        let keyspace = &self.data.keyspace;
+        let visible = keyspace.slots().difference(self.data.importing.slots.as_ref()?);
         let start = visible.iter().nth(crate::base::random::random_u64() as usize % visible.len().max(1))?;
         let behind = visible
             .ranges()

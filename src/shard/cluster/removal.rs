@@ -181,9 +181,8 @@ impl Shard {
 
     fn removal_step(&mut self, io: &mut ShardIo) {
         // Slots do not change their core from here to the end of the removal.
-        let (own, has_keys) = (self.data.keyspace.slots(), self.key_count() > 0);
-        let pending = &mut self.cluster.removal.pending;
-        *pending = pending.iter().filter(|slot| has_keys && own.contains(*slot)).collect();
+        let own = self.cluster.removal.pending.intersection(self.data.keyspace.slots());
+        self.cluster.removal.pending = if self.key_count() > 0 { own } else { SlotSet::default() };
         let next = self.returned_slots().chain(self.cluster.removal.pending.iter());
         let mut budget = REMOVED_A_STEP;
         for slot in next.take(REMOVED_A_STEP / KEYS_A_LOOK).collect::<Vec<_>>() {

@@ -124,7 +124,7 @@ impl Shard {
             locks: self.transactions.locks().len(),
             watched_keys: self.transactions.watches().len(),
             cpu_us: sys::thread_cpu_time().map_or(0, |time| time.as_micros() as u64),
-            balance: BalanceInfo { slot_map: self.slots.to_string(), ..self.balancing.info.clone() },
+            balance: self.balancing.info.clone(),
             clients: 0,
             watching: 0,
             blocked: self.transactions.blocked().len(),
@@ -229,7 +229,10 @@ impl Shard {
             latency_percentiles: config.latency_tracking_info_percentiles.clone(),
             databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
             active_shards: self.shared.active_shards(),
-            balance: reports.first().map(|report| report.balance.clone()).unwrap_or_default(),
+            balance: BalanceInfo {
+                slot_map: self.slots.to_string(),
+                ..reports.first().map(|report| report.balance.clone()).unwrap_or_default()
+            },
             shards: reports.iter().map(shard_info).collect(),
             sentinel: None,
             stats,
