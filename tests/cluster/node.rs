@@ -3,18 +3,18 @@
 use std::fs;
 
 use crate::common::Kind::{Basalt, Redis};
-use crate::common::{Conn, Launch, Rng, free_port, seed, wait_until};
-use crate::support::{Cluster, bus_port, cluster_info, id, line_of, start_node};
+use crate::common::{Conn, Launch, Rng, free_port, info_number, seed, wait_until};
+use crate::support::{Cluster, bus_port, cluster_info, id, key_in, line_of, start_node};
 
 #[test]
 fn shards_that_are_added_know_the_cluster() {
-    let cluster = Cluster::start(&[Kind::Basalt(1), Kind::Basalt(1)], &[], &[]);
+    let cluster = Cluster::start(&[Basalt(1), Basalt(1)], &[], &[]);
     let node = &cluster.nodes[0];
     node.set("shards", "3");
-    wait_until("three shards serve", || node.info().number("active_shards") == 3);
+    wait_until("three shards serve", || info_number(&mut node.conn(), "active_shards") == 3);
     // Each shard gets some of them.
     for mut conn in (0..9).map(|_| node.conn()).collect::<Vec<_>>() {
-        conn.ok(&format!("SET {} v", crate::support::key_in(8000..=8100)));
+        conn.ok(&format!("SET {} v", key_in(8000..=8100)));
         assert!(conn.cmd(&format!("GET {}", cluster.key_of(1))).text().starts_with("MOVED"));
     }
 }

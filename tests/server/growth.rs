@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::{
-    Conn, Launch, Reply, Server, config, free_port, info_field, info_number, line_field, proc, shard_of, wait_until,
+    Conn, Launch, Reply, Server, config, free_port, info_field, info_number, proc, shard_of, wait_until,
 };
 
 fn start(shards: &str, args: &[&str]) -> Server {
@@ -191,5 +191,5 @@ fn a_new_shard_has_its_endpoint_or_is_refused() {
     let mut own = Conn::open(port + 3);
     own.ok(&format!("SET {} v", key_on(2, 3)));
     let line = info_field(&mut conn, "shard2").unwrap();
-    assert_eq!([line_field(&line, "keys"), line_field(&line, "connections")], [Some("1"); 2]);
+    assert!(line.contains(",keys=1,expires=0,connections=1,"), "{line}");
 }
