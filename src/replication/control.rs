@@ -45,7 +45,7 @@ impl Replication {
             Control::Sentinel { answer, .. } => answer.send(io, Err(Error::text("ERR This is no Sentinel."))),
             Control::Wait { who, replicas, place, target, timeout_ms } => {
                 let number = self.wait_for(io, Some(replicas), place, target, timeout_ms, Waiting::Client(who));
-                io.post(who.core, Message::Order(Order::WaitBegun { who, number }));
+                io.post(who.core, Message::order(Order::WaitBegun { who, number }));
             }
             Control::WaitOver(wait) => self.wait_over(io, wait),
             Control::CountAcknowledged { target, answer } => {

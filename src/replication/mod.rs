@@ -198,7 +198,7 @@ impl Replication {
             && let Some((work, after)) = self.barriers.pop_front()
         {
             self.after_barrier = Some(after);
-            io.post(0, Message::Order(Order::PassBarrier(work)));
+            io.post(0, Message::order(Order::PassBarrier(work)));
         }
     }
 
@@ -263,7 +263,7 @@ impl Replication {
     }
 
     fn order_all(&self, io: &mut ShardIo, order: impl Fn() -> Order) {
-        (0..io.shards()).for_each(|shard| io.post(shard, Message::Order(order())));
+        (0..io.shards()).for_each(|shard| io.post(shard, Message::order(order())));
     }
 
     /// The present moment has come ten times a second.
@@ -337,7 +337,7 @@ impl Replication {
     pub fn on_message(&mut self, io: &mut ShardIo, _from: ExecutorId, message: Message) {
         match message {
             Message::Stop => self.stop = true,
-            Message::Control(control) => self.on_control(io, control),
+            Message::Control(control) => self.on_control(io, *control),
             Message::Log(batch) => self.on_log(io, batch),
             Message::Handover(handover) if handover.imports_slots => self.accept_import(io, *handover),
             Message::Handover(handover) => self.on_handover(io, *handover),

@@ -218,7 +218,7 @@ impl Replication {
         self.remove_unfinished(io);
         // Before clients see the end: a successor may want the port of the cluster bus at once.
         io.keep_listeners(|_, _| false);
-        io.post(0, Message::Order(Order::ShutDown));
+        io.post(0, Message::order(Order::ShutDown));
     }
 
     /// SHUTDOWN ABORT. Whether there was a shutdown to be called off.

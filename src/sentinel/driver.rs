@@ -114,7 +114,7 @@ impl Service for Watcher {
     fn on_message(&mut self, io: &mut ShardIo, _from: ExecutorId, message: Message) {
         match message {
             Message::Stop => self.stop = true,
-            Message::Control(control) => self.on_control(io, control),
+            Message::Control(control) => self.on_control(io, *control),
             _ => error!("A Sentinel got a message that is for a node."),
         }
     }
@@ -219,7 +219,7 @@ impl Watcher {
                 Action::Close { link, line } => self.close(io, link, line),
                 Action::Resolve { name } => self.resolve(io, &name),
                 Action::Publish { channel, message } => {
-                    io.post(0, Message::Order(Order::Publish { channel, message }));
+                    io.post(0, Message::order(Order::Publish { channel, message }));
                 }
                 Action::RunScript { job, words } => self.run_script(job, &words),
                 Action::KillScript { job } => {
@@ -410,6 +410,6 @@ impl Watcher {
     }
 
     fn end_process(&self, io: &mut ShardIo) {
-        io.post(0, Message::Order(Order::ShutDown));
+        io.post(0, Message::order(Order::ShutDown));
     }
 }

@@ -371,7 +371,7 @@ impl Shard {
     }
 
     pub fn tell_replication(&self, io: &mut ShardIo, what: Control) {
-        io.post(REPLICATION, Message::Control(what));
+        io.post(REPLICATION, Message::Control(Box::new(what)));
     }
 
     /// Starts a task for a command. `work` writes the reply; until then nothing else of the client runs.

@@ -77,14 +77,23 @@ pub enum Message {
     /// To the replication executor: a part of a snapshot.
     Chunk(Box<Chunk>),
     /// To the replication executor: whatever else there is to ask or to tell.
-    Control(Control),
+    Control(Box<Control>),
     /// From the replication executor.
-    Order(Order),
+    Order(Box<Order>),
     /// From the replication executor to the first shard: commands of the primary's stream, in RESP, that concern more than one core. They run in order
     /// through the virtual client; when all have, a [`Message::Control`] says so.
     Apply { bytes: Vec<u8> },
     /// The process ends: finish this executor.
     Stop,
+}
+
+// Each pair of executors has two mailboxes of a thousand messages.
+const _: () = assert!(size_of::<Message>() <= 32);
+
+impl Message {
+    pub fn order(order: Order) -> Message {
+        Message::Order(Box::new(order))
+    }
 }
 
 /// What one shard tells another. Sockets and transactions are the sender's, unless it says otherwise.
@@ -191,7 +200,7 @@ impl Shard {
             Message::Notice(notice) => self.on_notice(io, from, *notice),
             Message::Question(job) => job(self, io),
             Message::Answer { token, value } => self.on_answer(token, value),
-            Message::Order(order) => self.on_order(io, order),
+            Message::Order(order) => self.on_order(io, *order),
             Message::Apply { bytes } => self.apply(io, &bytes),
             Message::Log(_) | Message::Handover(_) | Message::Chunk(_) | Message::Control(_) => {
                 error!("A shard got a message that is for the replication executor.");

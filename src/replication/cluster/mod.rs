@@ -236,13 +236,13 @@ impl ClusterSide {
         }
         if mem::take(&mut self.has_new_topology) {
             let topology = Arc::new(self.machine.topology());
-            (0..io.shards()).for_each(|shard| io.post(shard, Message::Order(Order::Topology(topology.clone()))));
+            (0..io.shards()).for_each(|shard| io.post(shard, Message::order(Order::Topology(topology.clone()))));
             self.topology = topology;
             self.unconfirmed = io.shards();
         } else if !self.is_changing_role && !self.machine.has_primary_at(self.primary.as_ref()) {
             self.primary = self.machine.primary_address();
             self.is_changing_role = true;
-            io.post(0, Message::Order(Order::ChangeRole { target: self.primary.clone(), reports: true }));
+            io.post(0, Message::order(Order::ChangeRole { target: self.primary.clone(), reports: true }));
         }
     }
 
@@ -402,7 +402,7 @@ impl Replication {
         if !publications.is_empty()
             && let Some(messages) = self.cluster.as_mut().and_then(|cluster| cluster.deliveries.admit(publications))
         {
-            io.post(0, Message::Order(Order::BusMessages(messages)));
+            io.post(0, Message::order(Order::BusMessages(messages)));
         }
     }
 

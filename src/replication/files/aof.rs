@@ -143,7 +143,7 @@ impl Replication {
         let holds = self.files.log.as_ref().filter(|log| log.is_whole && self.config.syncs_always());
         let below = holds.map_or(u64::MAX, |log| log.synced_number);
         for shard in self.shared.set_on_disk(below, io.shards()) {
-            io.post(shard, Message::Order(Order::MoreIsOnDisk));
+            io.post(shard, Message::order(Order::MoreIsOnDisk));
         }
     }
 

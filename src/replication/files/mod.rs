@@ -392,7 +392,7 @@ impl Replication {
     fn observe_latency(&self, io: &mut ShardIo, event: &'static str, took: Duration) {
         let latency_ms = took.as_millis() as u64;
         if (1..=latency_ms).contains(&self.config.latency_monitor_threshold) {
-            io.post(0, Message::Order(Order::ObserveLatency { event, latency_ms }));
+            io.post(0, Message::order(Order::ObserveLatency { event, latency_ms }));
         }
     }
 

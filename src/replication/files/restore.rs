@@ -279,7 +279,7 @@ impl Replication {
                 )),
             }
             for (shard, parcel) in ready {
-                io.post(shard, Message::Order(Order::Load { id, parcel }));
+                io.post(shard, Message::order(Order::Load { id, parcel }));
             }
             if ended_with(&self.files.restore) {
                 return self.go_on_restoring(io);

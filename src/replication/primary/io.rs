@@ -131,7 +131,7 @@ fn settings(config: &Config) -> Settings {
 
 /// Lets the node change its role. `reports`: clients that a failover holds up write again then.
 fn begin_change(io: &mut ShardIo, target: Option<PrimaryAddress>, reports: bool) {
-    io.post(0, Message::Order(Order::ChangeRole { target, reports }));
+    io.post(0, Message::order(Order::ChangeRole { target, reports }));
 }
 
 impl Replication {
@@ -336,7 +336,7 @@ impl Replication {
             Action::GoodReplicas(count) => self.shared.good_replicas.store(count, Ordering::Relaxed),
             Action::Answer { who, acknowledged } => match self.primary.waiting.remove(&who) {
                 Some(Waiting::Client(who)) => {
-                    io.post(who.core, Message::Order(Order::WaitEnded { who, acknowledged }));
+                    io.post(who.core, Message::order(Order::WaitEnded { who, acknowledged }));
                 }
                 Some(Waiting::Migration(task)) => self.migrations.on_done(io, task),
                 Some(Waiting::Count(answer)) => answer.send(io, acknowledged),
@@ -506,7 +506,7 @@ impl Replication {
         for (shard, granted) in self.primary.granted.iter_mut().enumerate() {
             let bytes = std::mem::take(granted);
             if bytes > 0 {
-                io.post(shard, Message::Order(Order::GrantSnapshot { id, bytes }));
+                io.post(shard, Message::order(Order::GrantSnapshot { id, bytes }));
             }
         }
     }

@@ -32,7 +32,7 @@ impl Replication {
         let enters = io.counters.enters;
         for (who, _) in self.late_reads.0.extract_if(.., |(_, asked)| *asked < enters) {
             match who {
-                Late::Reads(shard) => io.post(shard, Message::Order(Order::ReleaseLateReads)),
+                Late::Reads(shard) => io.post(shard, Message::order(Order::ReleaseLateReads)),
                 Late::SlotMove(answer) => answer.send(io, ()),
             }
         }

@@ -128,7 +128,7 @@ impl Replication {
         sync.stage = Stage::Deciding { waiting: shards, keys: 0 };
         let id = sync.id;
         for shard in 0..shards {
-            io.post(shard, Message::Order(Order::CountKeys { id }));
+            io.post(shard, Message::order(Order::CountKeys { id }));
         }
     }
 
@@ -306,7 +306,7 @@ impl Replication {
         let Some(Sync { id, loader, .. }) = &mut self.replica.sync else { return };
         let id = *id;
         while let Some((shard, parcel)) = loader.ready.pop_front() {
-            io.post(shard, Message::Order(Order::Load { id, parcel }));
+            io.post(shard, Message::order(Order::Load { id, parcel }));
         }
     }
 

@@ -198,9 +198,13 @@ impl World {
                         self.log.insert(batch.number, batch);
                     }
                     // There is no stream that would have to rest.
-                    Message::Control(Control::RestStream(answer)) => answer.send(&mut self.replication, None),
-                    Message::Control(Control::ResumeStream(answer)) => answer.send(&mut self.replication, ()),
-                    Message::Control(Control::SlotsMoved { answer, .. }) => answer.send(&mut self.replication, ()),
+                    Message::Control(control) => match *control {
+                        Control::RestStream(answer) => answer.send(&mut self.replication, None),
+                        Control::ResumeStream(answer) | Control::SlotsMoved { answer, .. } => {
+                            answer.send(&mut self.replication, ())
+                        }
+                        _ => {}
+                    },
                     _ => {}
                 }
             }

@@ -305,5 +305,5 @@ impl Replication {
 }
 
 fn order(io: &mut ShardIo, core: usize, order: MigrationOrder) {
-    io.post(core, Message::Order(Order::Migration(order)));
+    io.post(core, Message::order(Order::Migration(order)));
 }
