@@ -2,6 +2,7 @@
 //!
 //! Opens the listeners, builds one shard an executor and the replication executor beside them, starts more shards when it is asked to, and waits until all end.
 
+use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, mpsc};
@@ -10,8 +11,8 @@ use tracing::{error, info, warn};
 
 use crate::acl::{self, Change, Compiler, DEFAULT_USER};
 use crate::admin::{self, http};
-use crate::base::memory;
 use crate::base::random::{random_hex, random_u64};
+use crate::base::{memory, sys};
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
@@ -21,7 +22,7 @@ use crate::persistence::check;
 use crate::replication::cluster::{ClusterSide, MAX_BUS_LINKS};
 use crate::replication::files::{self as data, Found};
 use crate::replication::{self, Replication};
-use crate::runtime::{self, Cpus, DriverKind, Executors, Members, REPLICATION, Seat, files};
+use crate::runtime::{self, Cpus, DriverKind, Executors, Members, REPLICATION, Seat, executor_bytes, files};
 use crate::sentinel;
 use crate::sentinel::driver::Watcher;
 use crate::shard::growth::{self, Newcomers, Request};
@@ -30,6 +31,8 @@ use crate::slots::SlotMap;
 
 /// From this many CPUs on, the replication executor has one of its own.
 const CPUS_FOR_REPLICATION: usize = 4;
+/// Shards that are added at once may take one part in so many of the memory. They are never freed, and keys may be evicted for them.
+const MEMORY_FOR_GROWTH: u64 = 4;
 
 /// The whole process: command line, configuration, serving. Its exit code is redis-server's: 0 after an orderly end, 1 otherwise.
 pub fn main() -> ExitCode {
@@ -230,11 +233,7 @@ impl Node {
         if new.is_empty() {
             return Ok(None);
         }
-        files::check_limit(config.maxclients, new.end).map_err(|_| {
-            let wanted = u64::from(config.maxclients) + files::reserved(new.end);
-            format!("{} shards need a limit of {wanted} open files. Raise it, or lower 'maxclients'", new.end)
-        })?;
-        listeners::check_core_ports(&config, new.clone())?;
+        check_room(&config, &new)?;
         let replication_cpus = config.pin.then(|| placement.replication.map_or(self.cpus.clone(), |cpu| vec![cpu]));
         let (admissions, waits): (Vec<_>, Vec<_>) =
             new.clone().map(|_| mpsc::channel()).map(|(admission, wait)| (admission, Mutex::new(wait))).unzip();
@@ -244,10 +243,31 @@ impl Node {
             let make = |_: &mut ShardIo| Shard::new(id, slots, shared.clone(), config.clone(), commands.clone(), seed);
             seat.serve_if(make, |core| take(&waits[id - new.start], |wait| growth::join(core, wait)))
         };
-        let (executors, links) =
+        let (executors, mut shard_links) =
             self.executors.start_more(members, &placement, serve).map_err(|error| error.to_string())?;
-        Ok(Some(Newcomers { executors, links, admissions, replication_cpus }))
+        let replication_links = shard_links.remove(0);
+        Ok(Some(Newcomers { executors, replication_links, shard_links, admissions, replication_cpus }))
     }
+}
+
+/// Whether there are memory, descriptors and ports for these additional shards.
+fn check_room(config: &Config, new: &Range<usize>) -> Result<(), String> {
+    let bytes = (executor_bytes::<Message>(new.end) - executor_bytes::<Message>(new.start)) as u64;
+    let (limit, name) = match config.maxmemory {
+        0 => (sys::total_system_bytes(), "this machine's memory"),
+        limit => (limit, "'maxmemory'"),
+    };
+    if limit > 0 && bytes > limit / MEMORY_FOR_GROWTH {
+        let (count, mib) = (new.len(), bytes.div_ceil(1 << 20));
+        return Err(format!(
+            "{count} more shards would take {mib} MiB, over 1/{MEMORY_FOR_GROWTH} of {name}. Add fewer"
+        ));
+    }
+    files::check_limit(config.maxclients, new.end).map_err(|_| {
+        let wanted = u64::from(config.maxclients) + files::reserved(new.end);
+        format!("{} shards need a limit of {wanted} open files. Raise it, or lower 'maxclients'", new.end)
+    })?;
+    listeners::check_core_ports(config, new.clone())
 }
 
 /// Opens `metrics-port`, if there is one. Its requests wait until the first shard listens to what is returned.

@@ -220,6 +220,16 @@ impl<M> Io<M> {
         Ok((io, buffers))
     }
 
+    /// Frees the receive buffers of an executor that ends before its first tick.
+    pub(super) fn discard(self, buffers: Buffers) {
+        if let (Kernel::Uring(uring), Buffers::Provided(buffers)) = (&self.kernel, buffers)
+            && uring.enters() == 0
+        {
+            // SAFETY: the ring has never been entered, and is closed with `self`.
+            unsafe { buffers.free() };
+        }
+    }
+
     /// How this executor reaches the kernel.
     pub fn driver(&self) -> DriverKind {
         match self.kernel {

@@ -53,20 +53,29 @@ pub struct Mailboxes<M> {
 /// The replication executor comes first, so that shards can be added behind.
 #[inline]
 fn position(id: ExecutorId) -> usize {
-    id.wrapping_sub(REPLICATION)
+    const _: () = assert!(REPLICATION == usize::MAX);
+    id.wrapping_add(1)
 }
 
 /// The executors of a mesh, by [`position`].
 #[derive(Default)]
 pub struct Members(Vec<Arc<Sleeper>>);
 
+/// What makes a mesh larger.
+pub(super) struct Extension<M> {
+    /// What each present member lacks.
+    pub links: Vec<Links<M>>,
+    /// Those of the new members.
+    pub ends: Vec<Mailboxes<M>>,
+}
+
 impl Members {
     pub fn shards(&self) -> usize {
         self.0.len().saturating_sub(1)
     }
 
-    /// Makes a mesh of the replication executor and so many shards: the links that the present members lack, and the ends of the new ones.
-    pub(super) fn extend<M>(self, shards: usize) -> io::Result<(Vec<Links<M>>, Vec<Mailboxes<M>>)> {
+    /// Makes a mesh of the replication executor and so many shards.
+    pub(super) fn extend<M>(self, shards: usize) -> io::Result<Extension<M>> {
         let (present, mut sleepers) = (self.0.len(), self.0);
         for _ in present..=shards {
             let signal = Signal::new()?;
@@ -88,15 +97,15 @@ impl Members {
             links[new].push(link(new, None, None));
         }
         let ends = links.drain(present..).zip(present..);
-        let ends = ends.map(|(links, at)| Mailboxes { id: at.wrapping_add(REPLICATION), links }).collect();
-        Ok((links.into_iter().map(Links).collect(), ends))
+        let ends = ends.map(|(links, at)| Mailboxes { id: at.wrapping_sub(1), links }).collect();
+        Ok(Extension { links: links.into_iter().map(Links).collect(), ends })
     }
 }
 
 /// The ends of the replication executor and of so many shards.
 #[cfg(test)]
 pub fn mesh<M>(shards: usize) -> io::Result<Vec<Mailboxes<M>>> {
-    Ok(Members::default().extend(shards)?.1)
+    Ok(Members::default().extend(shards)?.ends)
 }
 
 impl<M> Mailboxes<M> {

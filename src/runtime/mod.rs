@@ -40,7 +40,9 @@ pub use io::{DriverKind, Event, Io, IoCounters, SocketId};
 pub use mailbox::{Links, Members};
 pub use reactor::{Core, Service};
 pub use signal::Signal;
-pub use start::{Choice, Cpus, Executors, FILES_AN_EXECUTOR, Seat, StartError, available_cpus, bind_to, start};
+pub use start::{
+    Choice, Cpus, Executors, FILES_AN_EXECUTOR, Seat, StartError, available_cpus, bind_to, executor_bytes, start,
+};
 pub use transport::{Detached, Progress, Transport};
 pub use worker::Worker;
 

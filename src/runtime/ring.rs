@@ -6,7 +6,7 @@
 //!
 //! The unsafe face of the kernel interface ends here and in `socket.rs`.
 
-use std::alloc::{Layout, alloc_zeroed, handle_alloc_error};
+use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::ptr::NonNull;
@@ -123,7 +123,7 @@ fn retry(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY))
 }
 
-/// The registered ring of receive buffers. They are never freed: the kernel may write to them until the process has ended.
+/// The registered ring of receive buffers. They are not freed when this is dropped: the kernel may write to them until the process has ended.
 pub struct Buffers {
     /// The entries the kernel reads; the tail lives in the first one's `resv` field.
     entries: NonNull<BufRingEntry>,
@@ -150,20 +150,36 @@ impl Buffers {
         };
         let mut buffers =
             Buffers { entries: allocate(ENTRIES_LAYOUT).cast(), memory: allocate(MEMORY_LAYOUT), tail: 0 };
-        // SAFETY: the entries are page-aligned, as many as announced, and never freed.
-        unsafe {
+        // SAFETY: the entries are page-aligned, as many as announced, and freed only if the kernel never looks at them.
+        let registered = unsafe {
             ring.uring.submitter().register_buf_ring_with_flags(
                 buffers.entries.as_ptr() as u64,
                 RECEIVE_BUFFERS,
                 BUFFER_GROUP,
                 0,
-            )?;
+            )
+        };
+        if let Err(error) = registered {
+            // SAFETY: they belong to no ring.
+            unsafe { buffers.free() };
+            return Err(error);
         }
         for id in 0..RECEIVE_BUFFERS {
             buffers.give_back(id);
         }
         buffers.publish();
         Ok(buffers)
+    }
+
+    /// # Safety
+    ///
+    /// No receive has been submitted to their ring, and none will be.
+    pub unsafe fn free(self) {
+        // SAFETY: allocated by `register` with these layouts. The kernel reads entries and writes buffers only for a receive.
+        unsafe {
+            dealloc(self.entries.as_ptr().cast(), ENTRIES_LAYOUT);
+            dealloc(self.memory.as_ptr(), MEMORY_LAYOUT);
+        }
     }
 
     /// The first `len` bytes of buffer `id`, which a completion has just named.

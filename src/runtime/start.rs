@@ -1,6 +1,7 @@
 //! Starting the executors: what the machine allows, and a thread with its driver for each.
 //!
-//! With io_uring the threads are glommio's. glommio needs io_uring itself, so with epoll they are plain ones, placed in the same way.
+//! With io_uring the threads are glommio's. glommio needs io_uring itself, so with epoll they are plain ones, placed in the same way. So are those that are
+//! added to a running node: glommio panics where it cannot start a helper thread, and that would end the process.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -13,7 +14,8 @@ use glommio::{ExecutorJoinHandle, GlommioError, LocalExecutorBuilder, Placement}
 use tracing::{info, warn};
 
 use super::io::{Buffers, DriverKind, Io};
-use super::mailbox::{Links, Mailboxes, Members};
+use super::limits::{MAILBOX_MESSAGES, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
+use super::mailbox::{Extension, Links, Mailboxes, Members};
 use super::reactor::{self, Core, Service};
 use super::ring::Ring;
 use super::task::Tasks;
@@ -155,20 +157,20 @@ enum Thread {
 impl Thread {
     /// Starts `run` on a thread, bound to `cpu` if there is one.
     fn start(
-        kind: DriverKind,
+        by_glommio: bool,
         name: &str,
         cpu: Option<usize>,
         run: impl FnOnce() -> Outcome + Send + 'static,
     ) -> Result<Thread, StartError> {
-        match kind {
-            DriverKind::IoUring => LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
+        match by_glommio {
+            true => LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
                 .name(name)
                 .io_memory(GLOMMIO_IO_BYTES)
                 .ring_depth(GLOMMIO_RING_DEPTH)
                 .spawn(move || async move { run() })
                 .map(Thread::Glommio)
                 .map_err(glommio_error),
-            DriverKind::Epoll => thread::Builder::new()
+            false => thread::Builder::new()
                 .name(name.to_owned())
                 .spawn(move || {
                     cpu.inspect(|cpu| bind_to(&[*cpu]));
@@ -243,6 +245,11 @@ impl Executors {
 /// Descriptors an executor keeps open at most: our ring, glommio's three, and what they wake each other with.
 pub const FILES_AN_EXECUTOR: u64 = 8;
 
+/// About what the executors of so many shards take: their receive buffers, and a mailbox for each ordered pair.
+pub fn executor_bytes<M>(shards: usize) -> usize {
+    (shards + 1) * (usize::from(RECEIVE_BUFFERS) * RECEIVE_BUFFER_BYTES + shards * MAILBOX_MESSAGES * size_of::<M>())
+}
+
 /// Memory glommio registers for its own I/O, of which we do next to none.
 const GLOMMIO_IO_BYTES: usize = 64 * 1024;
 /// Depth of glommio's own rings, likewise.
@@ -281,7 +288,13 @@ impl<M> Seat<'_, M> {
         let service = RefCell::new(make(&mut self.io));
         let core = Rc::new(Core { service, io: RefCell::new(self.io), tasks: Tasks::default() });
         self.all_made.wait();
-        if started(&core) { reactor::run(core, self.buffers) } else { Ok(()) }
+        if started(&core) {
+            return reactor::run(core, self.buffers);
+        }
+        if let Some(core) = Rc::into_inner(core) {
+            core.io.into_inner().discard(self.buffers);
+        }
+        Ok(())
     }
 }
 
@@ -314,7 +327,8 @@ fn start_with<M: Send + 'static>(
     cpus: &Cpus,
     run: impl Fn(Seat<'_, M>) -> io::Result<()> + Clone + Send + 'static,
 ) -> Result<(Executors, Vec<Links<M>>), StartError> {
-    let (links, ends) = members
+    let by_glommio = kind == DriverKind::IoUring && members.shards() == 0;
+    let Extension { links, ends } = members
         .extend(cpus.shards.len())
         .map_err(|error| StartError::Other { what: "eventfd", error: error.to_string() })?;
     let (ready, reports) = mpsc::channel();
@@ -333,7 +347,7 @@ fn start_with<M: Send + 'static>(
         // Nobody listens only if the starter has given up already.
         let report = move |made| drop(ready.send((at, made)));
         let serve = move || serve(kind, mailboxes, run, report, go, &all_made);
-        threads.push(Thread::start(kind, &name, cpu, serve)?);
+        threads.push(Thread::start(by_glommio, &name, cpu, serve)?);
     }
     drop(ready);
     let mut reported = vec![false; threads.len()];
@@ -391,6 +405,7 @@ fn serve<M: Send + 'static>(
     };
     report(Ok(()));
     if go.recv().is_err() {
+        io.discard(buffers);
         return Ok(());
     }
     let ended = run(Seat { io, buffers, all_made });

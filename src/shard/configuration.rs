@@ -86,13 +86,8 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
         let current = core.with(|shard, _| shard.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
-        let (shards, waiting) = core.with(|shard, _| (shard.shards(), shard.newcomers.as_ref().map(Newcomers::shards)));
-        let newcomers = match is_changed("shards") {
-            true => growth::start(&core, &new).await.map_err(|reason| failure("shards", &reason))?,
-            false => None,
-        };
         if is_changed("maxclients") {
-            let shards = newcomers.as_ref().map(Newcomers::shards).or(waiting).unwrap_or(shards);
+            let shards = core.with(|shard, _| shard.newcomers.as_ref().map_or(shard.shards(), Newcomers::shards));
             files::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
         }
         // Also where the value is the same: the files may have been replaced.
@@ -122,6 +117,11 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
                 failure("appendonly", "Unable to turn on AOF. Check server logs.")
             })?;
         }
+        // Late, as keys may be evicted for their memory.
+        let newcomers = match is_changed("shards") {
+            true => growth::start(&core, &new).await.map_err(|reason| failure("shards", &reason))?,
+            false => None,
+        };
         // Also where it is the same: the folder may have been replaced.
         if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"dir")) {
             std::env::set_current_dir(&new.dir).map_err(|error| failure("dir", &error.to_string()))?;

@@ -43,8 +43,9 @@ pub enum Request {
 /// Executors that run, and wait to join the node.
 pub struct Newcomers {
     pub executors: Executors,
-    /// The links to them for the replication executor, then for each shard.
-    pub links: Vec<Links<Message>>,
+    /// The links to them, for the replication executor and for each shard.
+    pub replication_links: Links<Message>,
+    pub shard_links: Vec<Links<Message>>,
     /// Where each of them waits.
     pub admissions: Vec<mpsc::Sender<NodeState>>,
     /// Where the replication executor is to run from then on, if executors are pinned.
@@ -54,7 +55,7 @@ pub struct Newcomers {
 impl Newcomers {
     /// How many shards the node has with them.
     pub(super) fn shards(&self) -> usize {
-        self.links.len() - 1 + self.admissions.len()
+        self.shard_links.len() + self.admissions.len()
     }
 }
 
@@ -96,10 +97,9 @@ pub(super) async fn start(core: &Core<Shard>, config: &Config) -> Result<Option<
 pub(super) async fn admit(core: &Rc<Core<Shard>>) {
     let Some(newcomers) = core.with(|shard, _| shard.newcomers.take()) else { return };
     let slots = core.with(|shard, _| shard.slots.with_cores(newcomers.shards()));
-    let Newcomers { executors, mut links, admissions, replication_cpus: cpus } = newcomers;
+    let Newcomers { executors, replication_links: links, shard_links, admissions, replication_cpus: cpus } = newcomers;
     // Its answer comes behind all orders that it has given to the old shards only.
-    ask_replication(core, |answer| Control::AddShards { links: links.remove(0), slots: slots.copy(), cpus, answer })
-        .await;
+    ask_replication(core, |answer| Control::AddShards { links, slots: slots.copy(), cpus, answer }).await;
     // They would not be told to stop.
     if core.with(|shard, _| shard.shared.stopping.load(Ordering::SeqCst)) {
         return;
@@ -108,7 +108,8 @@ pub(super) async fn admit(core: &Rc<Core<Shard>>) {
         let slots = slots.copy();
         ask(core, id, move |shard, io| shard.add_shards(io, links, slots))
     };
-    let linked: Vec<_> = links.into_iter().enumerate().map(link).collect();
+    // This shard takes its links at once, and nothing runs between that and the copy of its state.
+    let linked: Vec<_> = shard_links.into_iter().enumerate().map(link).collect();
     core.with(|shard, _| {
         // Their receivers wait for this, and the main thread's lives as long as this executor.
         admissions.iter().for_each(|admission| drop(admission.send(shard.node_state())));

@@ -78,6 +78,18 @@ pub fn voluntary_switches(pid: u32) -> u64 {
     tasks(pid).filter_map(|dir| status_field(&format!("{dir}/status"), "voluntary_ctxt_switches:")).sum()
 }
 
+/// Sets the soft limit of a child process.
+pub fn limit_open_files(pid: u32, to: u64) {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: fills and reads a live local.
+    let done = unsafe {
+        libc::prlimit(pid as i32, libc::RLIMIT_NOFILE, std::ptr::null(), &mut limit);
+        limit.rlim_cur = to;
+        libc::prlimit(pid as i32, libc::RLIMIT_NOFILE, &limit, std::ptr::null_mut())
+    };
+    assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
+}
+
 pub fn threads(pid: u32) -> usize {
     tasks(pid).count()
 }

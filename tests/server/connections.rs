@@ -1,7 +1,7 @@
 //! Connections under stress: slow readers, clients that are killed while they are served, a process out of descriptors.
 
 use crate::common::conn::{Conn, Reply, encode, encode_into};
-use crate::common::{Rng, Server, info_number, line_field, seed, wait_until};
+use crate::common::{Rng, Server, info_number, line_field, proc, seed, wait_until};
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -472,18 +472,12 @@ fn values_of_every_boundary_cut_anywhere() {
 /// Out of descriptors, a node goes on with the clients it has, and takes others as soon as it can.
 #[test]
 fn out_of_descriptors() {
-    let set_limit = |server: &Server, to: u64| {
-        let limit = libc::rlimit { rlim_cur: to, rlim_max: crate::common::raise_open_files(0) };
-        // SAFETY: reads a live local; the process is a child of this one.
-        let done = unsafe { libc::prlimit(server.pid() as i32, libc::RLIMIT_NOFILE, &limit, std::ptr::null_mut()) };
-        assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
-    };
     for shards in ["1", "2"] {
         let mut server = Server::basalt(&["--shards", shards, "--maxclients", "100"]);
         let mut conn = server.conn();
         assert_eq!(conn.cmd("PING"), pong());
         let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() as u64;
-        set_limit(&server, open + 5);
+        proc::limit_open_files(server.pid(), open + 5);
         // An accept has the limit of the moment when it was armed.
         let port = crate::common::free_port();
         conn.ok(&format!("CONFIG SET port {port}"));
@@ -496,7 +490,7 @@ fn out_of_descriptors() {
         wait_until("a while has passed", || start.elapsed() > Duration::from_secs(1));
         let used = server.cpu().since(cpu).total;
         assert!(used < start.elapsed() / 4, "{used:?} of processor time in {:?}", start.elapsed());
-        set_limit(&server, 1000);
+        proc::limit_open_files(server.pid(), 1000);
         for other in &mut others {
             assert_eq!(other.read().unwrap(), pong());
         }

@@ -166,14 +166,41 @@ fn shards_that_never_join_end_and_hold_up_no_shutdown() {
     let mut server = start("1", &[]);
     let mut conn = server.conn();
     conn.ok("CLIENT PAUSE 600000 WRITE");
-    let threads = proc::threads(server.pid());
+    let (threads, used) = (proc::threads(server.pid()), info_number(&mut conn, "used_memory"));
     conn.ok("CONFIG SET shards 4");
     conn.ok("CONFIG SET shards 3");
     assert!(proc::threads(server.pid()) > threads);
     conn.ok("CONFIG SET shards 1");
     wait_until("their threads have ended", || proc::threads(server.pid()) <= threads);
+    assert!(info_number(&mut conn, "used_memory") < used + (1 << 20), "their buffers are freed");
     conn.ok("CONFIG SET shards 2");
     assert!(server.stop().success());
+}
+
+#[test]
+fn no_shards_are_added_that_would_displace_the_data() {
+    let server = start("1", &["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]);
+    let mut conn = server.conn();
+    let refused = conn.cmd("CONFIG SET shards 16").text();
+    assert!(refused.contains("15 more shards would take") && refused.contains("'maxmemory'"), "{refused}");
+    grow(&mut conn, 3);
+}
+
+#[test]
+fn a_node_that_cannot_start_more_executors_serves_on() {
+    let mut server = start("1", &[]);
+    let mut conn = server.conn();
+    let clients: Vec<Conn> = (0..150).map(|_| conn_on(&server, 0, "PING")).collect();
+    // The limit is enough for that many, but those that are there have used it up.
+    conn.ok("CONFIG SET maxclients 1");
+    proc::limit_open_files(server.pid(), 180);
+    let refused = conn.cmd("CONFIG SET shards 16").text();
+    assert!(refused.contains("argument 'shards'") && refused.contains("Too many open files"), "{refused}");
+    drop(clients);
+    wait_until("the clients have gone", || info_number(&mut conn, "connected_clients") == 1);
+    grow(&mut conn, 16);
+    conn.ok("CONFIG SET maxclients 10");
+    server.assert_healthy();
 }
 
 #[test]
