@@ -31,7 +31,7 @@ use crate::slots::SlotMap;
 
 /// From this many CPUs on, the replication executor has one of its own.
 const CPUS_FOR_REPLICATION: usize = 4;
-/// Shards that are added at once may take one part in so many of the memory. They are never freed, and keys may be evicted for them.
+/// All shards that are added to a running node may take one part in so many of the memory. They are never freed, and keys may be evicted for them.
 const MEMORY_FOR_GROWTH: u64 = 4;
 
 /// The whole process: command line, configuration, serving. Its exit code is redis-server's: 0 after an orderly end, 1 otherwise.
@@ -233,7 +233,7 @@ impl Node {
         if new.is_empty() {
             return Ok(None);
         }
-        check_room(&config, &new)?;
+        check_room(&config, self.shared.first_slots.cores(), &new)?;
         let replication_cpus = config.pin.then(|| placement.replication.map_or(self.cpus.clone(), |cpu| vec![cpu]));
         let (admissions, waits): (Vec<_>, Vec<_>) =
             new.clone().map(|_| mpsc::channel()).map(|(admission, wait)| (admission, Mutex::new(wait))).unzip();
@@ -250,17 +250,17 @@ impl Node {
     }
 }
 
-/// Whether there are memory, descriptors and ports for these additional shards.
-fn check_room(config: &Config, new: &Range<usize>) -> Result<(), String> {
-    let bytes = (executor_bytes::<Message>(new.end) - executor_bytes::<Message>(new.start)) as u64;
+/// Whether there are memory, descriptors and ports for these additional shards, in a node that has started with `first`.
+fn check_room(config: &Config, first: usize, new: &Range<usize>) -> Result<(), String> {
+    let bytes = (executor_bytes::<Message>(new.end) - executor_bytes::<Message>(first)) as u64;
     let (limit, name) = match config.maxmemory {
         0 => (sys::total_system_bytes(), "this machine's memory"),
         limit => (limit, "'maxmemory'"),
     };
     if limit > 0 && bytes > limit / MEMORY_FOR_GROWTH {
-        let (count, mib) = (new.len(), bytes.div_ceil(1 << 20));
+        let (shards, mib) = (new.end, bytes.div_ceil(1 << 20));
         return Err(format!(
-            "{count} more shards would take {mib} MiB, over 1/{MEMORY_FOR_GROWTH} of {name}. Add fewer"
+            "{shards} shards would take {mib} MiB more than the {first} at the start, which is over 1/{MEMORY_FOR_GROWTH} of {name}"
         ));
     }
     files::check_limit(config.maxclients, new.end).map_err(|_| {

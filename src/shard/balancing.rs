@@ -152,6 +152,9 @@ struct Driver {
     mode: Balance,
     /// When the large slots were last looked for.
     large_slots_ms: u64,
+    /// So many shards have their listeners; the others get no slots. When the next try to open theirs is due.
+    listening: usize,
+    listen_at_ms: u64,
 }
 
 /// Starts the task unless it runs. A node that has never been given a second shard has none.
@@ -163,7 +166,8 @@ pub fn start(core: &Rc<Core<Shard>>) {
 
 /// Runs as long as the node does.
 async fn follow_load(core: Rc<Core<Shard>>) {
-    let (shared, mode) = core.with(|shard, _| (shard.shared.clone(), shard.config.balance()));
+    let (shared, mode, listening) =
+        core.with(|shard, _| (shard.shared.clone(), shard.config.balance(), shard.shards()));
     let mut driver = Driver {
         core,
         shared,
@@ -173,6 +177,8 @@ async fn follow_load(core: Rc<Core<Shard>>) {
         is_unfinished: false,
         mode,
         large_slots_ms: 0,
+        listening,
+        listen_at_ms: 0,
     };
     loop {
         driver.core.tasks.sleep(if driver.is_unfinished { RETRY } else { ROUND }).await;
@@ -189,8 +195,11 @@ impl Driver {
         if self.core.with(|shard, _| shard.newcomers.is_some()) {
             return self.add_shards().await;
         }
+        if self.listening < self.shards() && self.now_ms() >= self.listen_at_ms {
+            return self.complete_listeners().await;
+        }
         let config = self.core.with(|shard, _| shard.config.clone());
-        let (allowed, active) = (config.active_shards(self.shards()), self.shared.active_shards());
+        let (allowed, active) = (config.active_shards(self.listening), self.shared.active_shards());
         let is_turned_off =
             std::mem::replace(&mut self.mode, config.balance()) != Balance::No && self.mode == Balance::No;
         if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
@@ -236,7 +245,6 @@ impl Driver {
         match add_shards(&self.core).await {
             Ok(()) => {
                 self.balancer = Balancer::default();
-                configuration::complete_listeners(&self.core).await;
                 info!("The node has {} shards now, {before} before", self.shards());
             }
             Err(error) => {
@@ -245,6 +253,16 @@ impl Driver {
                     false,
                 );
                 self.core.tasks.sleep(RETRY).await;
+            }
+        }
+    }
+
+    async fn complete_listeners(&mut self) {
+        match configuration::complete_listeners(&self.core).await {
+            Ok(()) => self.listening = self.shards(),
+            Err(error) => {
+                self.report(format!("{} to more shards put off: {error}", self.listening), false);
+                self.listen_at_ms = self.now_ms() + RETRY.as_millis() as u64;
             }
         }
     }

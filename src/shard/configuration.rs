@@ -148,18 +148,15 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
     set.await.unwrap_or_else(|| Err(ENDING.to_owned()))
 }
 
-/// Lets shards that have joined listen where the configuration says.
-pub(super) async fn complete_listeners(core: &Rc<Core<Shard>>) {
+/// Lets shards that have joined listen where the configuration says. The error is for the operator.
+pub(super) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Result<(), String> {
     let completed = in_turn(core, |core| async move {
         let config = core.with(|shard, _| shard.config.clone());
         let held = on_all(&core, |_, io| listeners::held(io)).await;
-        match listeners::reopen(&config, &held) {
-            Ok(listeners) => listen_instead(&core, listeners).await,
-            Err(error) => warn!("The new shards get their connections from the others, as they cannot listen: {error}"),
-        }
+        listen_instead(&core, listeners::reopen(&config, &held)?).await;
+        Ok(())
     });
-    // `None`: the process ends.
-    let _ = completed.await;
+    completed.await.unwrap_or_else(|| Err(ENDING.to_owned()))
 }
 
 /// Notes whom the node follows.

@@ -181,9 +181,9 @@ fn shards_that_never_join_end_and_hold_up_no_shutdown() {
 fn no_shards_are_added_that_would_displace_the_data() {
     let server = start("1", &["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]);
     let mut conn = server.conn();
-    let refused = conn.cmd("CONFIG SET shards 16").text();
-    assert!(refused.contains("15 more shards would take") && refused.contains("'maxmemory'"), "{refused}");
-    grow(&mut conn, 3);
+    grow(&mut conn, 6);
+    let refused = conn.cmd("CONFIG SET shards 9").text();
+    assert!(refused.contains("9 shards would take") && refused.contains("'maxmemory'"), "{refused}");
 }
 
 #[test]
@@ -213,7 +213,17 @@ fn a_new_shard_has_its_endpoint_or_is_refused() {
     assert!(refused.contains("argument 'shards'") && refused.contains(&(port + 3).to_string()), "{refused}");
     assert_eq!(config(&mut conn, "shards"), "1");
     drop(taken);
-    grow(&mut conn, 3);
+    // Taken again between the command and the join.
+    conn.ok("CLIENT PAUSE 600000 WRITE");
+    conn.ok("CONFIG SET shards 3");
+    let taken = TcpListener::bind(("127.0.0.1", port + 3)).unwrap();
+    conn.ok("CLIENT UNPAUSE");
+    wait_until("the port is missed", || {
+        info_field(&mut conn, "last_rebalance").unwrap().contains(&(port + 3).to_string())
+    });
+    assert_eq!(conn.ok("CLUSTER SLOTS").items().len(), 1);
+    drop(taken);
+    wait_for_shards(&mut conn, 3);
     assert_eq!(conn.ok("CLUSTER SLOTS").items().len(), 3);
     let mut own = Conn::open(port + 3);
     own.ok(&format!("SET {} v", key_on(2, 3)));
