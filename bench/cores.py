@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Cores that follow the load, beside fixed numbers of them. Load comes from redis-benchmark.
 
-    bench/cores.py target/release/basalt loads|moves|hot|slices|hops|steady [--shards 2] [--rounds 3]
+    bench/cores.py target/release/basalt loads|moves|growth|hot|slices|hops|steady [--shards 2] [--rounds 3]
     bench/cores.py target/release/basalt peer --peer redis-server    (needs memtier_benchmark)
 """
 import argparse
@@ -177,6 +177,24 @@ def hops():
               "a hop takes {1:.2f} us (quartiles {0:.2f} and {2:.2f})".format(*extra), flush=True)
 
 
+def growth():
+    """The slowest reply while a node that has started with one shard gets more, and their share of a million keys."""
+    for shards in 2, 4, 8:
+        slowest = []
+        for _ in range(2 * args.rounds):
+            with start("--shards 1 --shards-balance no") as node:
+                node.ask("debug populate 1000000")
+                operator = Node(node.process, node.port)
+                with load(node, f"-c 50 {GET}"):
+                    before = node.latencies(1)[-1]
+                    operator.stream.write(f"config set shards {shards}\r\n".encode())
+                    operator.stream.flush()
+                    slowest.append((node.latencies(1)[-1], before))
+                    assert node.info("active_shards") == shards
+        during, before = zip(*slowest)
+        print(f"to {shards} shards: median {median(during):.1f} ms, slowest {max(during):.1f}; in the second before {max(before):.1f}", flush=True)
+
+
 def hot():
     disturbances = {
         "a hot key": "-c 20 -P 4 bitcount big:000000000001",
@@ -257,7 +275,7 @@ def peer():
               f"the generator uses {generator:.2f} processors", flush=True)
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (loads, moves, hot, slices, hops, steady, peer)}
+SCENARIOS = {scenario.__name__: scenario for scenario in (loads, moves, growth, hot, slices, hops, steady, peer)}
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("binary")
 parser.add_argument("scenario", choices=SCENARIOS)
