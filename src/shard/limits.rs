@@ -85,8 +85,8 @@ pub const OVERSHOOT_BYTES: usize = 1024 * 1024;
 
 /// Keys that a tracked read of a new key makes the table forget at most, when it is above `tracking-table-max-keys`.
 pub const FORGOTTEN_AT_ONCE: usize = 100;
-/// The same in one round of housekeeping, of which there are ten a second.
-pub const FORGOTTEN_IN_BACKGROUND: usize = 10_000;
+/// The same in one round of housekeeping, of which there are ten a second: some milliseconds of work.
+pub const FORGOTTEN_IN_BACKGROUND: usize = 2_500;
 
 /// From so many subscribers on, messages wait until a tick has brought no more of them, so that each subscriber is sent several at once.
 pub const GATHER_SUBSCRIBERS: usize = 8;

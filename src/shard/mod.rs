@@ -186,7 +186,7 @@ impl Shard {
             moves: Default::default(),
             pauses: Default::default(),
             pubsub: clients::publish::PubSub::new(id),
-            caching: Default::default(),
+            caching: clients::caching::Caching::new(seed),
             migrate_pool: Default::default(),
             monitors: Default::default(),
             replication: Default::default(),

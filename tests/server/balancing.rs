@@ -42,6 +42,23 @@ fn cores_are_taken_into_service_and_out_of_it() {
 }
 
 #[test]
+fn a_core_that_is_given_back_costs_no_tracked_keys() {
+    let server = start(&["--shards-active", "2", "--shards-balance", "no", "--tracking-table-max-keys", "4000"]);
+    let (mut conn, mut reader) = (server.conn(), server.conn());
+    conn.ok("DEBUG POPULATE 400000");
+    reader.ok("CLIENT TRACKING ON");
+    let keys: String = (0..3000).map(|n| format!(" key:{n}")).collect();
+    reader.ok(&format!("EXISTS{keys}"));
+    conn.ok("CONFIG SET shards-active 1");
+    // Each read makes the table keep its limit.
+    wait_until("one shard serves", || {
+        (0..100).for_each(|n| drop(reader.ok(&format!("GET key:{n}"))));
+        info_number(&mut conn, "active_shards") == 1
+    });
+    assert_eq!(info_number(&mut conn, "tracking_total_keys"), 3000);
+}
+
+#[test]
 fn a_huge_slot_moves_only_on_demand() {
     let server = start(&["--shards-active", "2", "--shards-balance", "no"]);
     let mut conn = server.conn();

@@ -10,8 +10,9 @@
 //!
 //! A command of a client without tracking pays nothing beyond the branch of the gates.
 
+use std::sync::atomic::Ordering;
+
 use crate::base::memory::{self, Uncounted};
-use crate::base::random::random_u64;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Flags, keys};
 use crate::resp::{Args, Proto, Writer};
@@ -21,6 +22,7 @@ use crate::shard::key_changes::Author;
 use crate::shard::limits::{FORGOTTEN_AT_ONCE, FORGOTTEN_IN_BACKGROUND, OUTBOX_BATCHES, OUTPUT_PAUSE_BYTES};
 use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::tracking::{self, Messages, Mode, Prefixes, Reason, Redirect, Settings, Table, Text, Texts, Tracker, Value};
+use crate::types::dice::Dice;
 
 /// The channel that messages for a client of RESP2 seem to come from.
 const CHANNEL: &str = "__redis__:invalidate";
@@ -29,7 +31,6 @@ const CHANNEL: &str = "__redis__:invalidate";
 pub type FlushId = (usize, u64);
 
 /// Client-side caching, as far as one core has to do with it.
-#[derive(Default)]
 pub struct Caching {
     /// Who has read which of this core's keys.
     pub table: Table,
@@ -46,9 +47,25 @@ pub struct Caching {
     flushes_begun: u64,
     /// Flushes that not all cores have done, and how many have.
     flushes: Vec<(FlushId, usize)>,
+    /// Chooses what a full table forgets.
+    dice: Dice,
 }
 
 impl Caching {
+    pub fn new(seed: u64) -> Caching {
+        Caching {
+            table: Table::default(),
+            prefixes: Prefixes::default(),
+            clients: 0,
+            texts: Texts::default(),
+            outgoing: Vec::new(),
+            passed_over: 0,
+            flushes_begun: 0,
+            flushes: Vec::new(),
+            dice: Dice::new(seed),
+        }
+    }
+
     pub fn set_shards(&mut self, shards: usize) {
         self.outgoing.resize_with(shards, Messages::default);
     }
@@ -159,13 +176,15 @@ impl Shard {
         if limit == 0 {
             return;
         }
-        let limit = (limit / self.shared.active_shards() as u64).max(1) as usize;
+        // A core that takes over the slots of others has their keys before the number of active ones falls.
+        let shares = if self.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.shared.active_shards() };
+        let limit = (limit / shares as u64).max(1) as usize;
         let caching = &mut self.caching;
         for _ in 0..most {
             if caching.table.keys() <= limit {
                 return;
             }
-            if let Some((key, readers)) = caching.table.take_any(random_u64()) {
+            if let Some((key, readers)) = caching.table.take_any(caching.dice.roll()) {
                 let text = caching.texts.keys(std::iter::once(&*key));
                 readers.for_each(|reader| caching.tell(reader, Reason::Read, &text));
             }
