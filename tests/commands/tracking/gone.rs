@@ -137,8 +137,12 @@ fn telling_of_evicted_keys_does_not_empty_the_node() {
         }
         let limit = info_number(&mut other.conn, "used_memory") - EXCESS_BYTES;
         other.ok(&format!("CONFIG SET maxmemory {limit}"));
+        // Not by INFO: while it is answered, it takes as much memory as half of these keys.
+        let mut left = KEYS;
+        wait_until("eviction has ended", || {
+            std::mem::replace(&mut left, other.cmd("DBSIZE").int()) == left && left < KEYS
+        });
         wait_until("memory is within the limit", || info_number(&mut other.conn, "used_memory") <= limit);
-        let left = other.cmd("DBSIZE").int();
         // How many go for what is told of the first ones is a matter of time; without the mend it was all of them.
         assert!((KEYS / 2..KEYS).contains(&left), "{left} of {KEYS} keys are left with {shards} shards {how}");
     }
