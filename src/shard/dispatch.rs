@@ -413,7 +413,7 @@ impl Shard {
             route @ (Route::Many | Route::Blocking) => {
                 let mut first = None;
                 let (mut several, mut first_slot, mut several_slots) = (false, None, false);
-                let has_all = slots.run_from(0) == (self.id, slots::SLOTS);
+                let has_all = slots.has_all(self.id);
                 let found = keys::for_each_key(self.commands.get(id), args, |index| {
                     if has_all && several_slots {
                         return;

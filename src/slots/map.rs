@@ -130,6 +130,11 @@ impl SlotMap {
         if self.cores == 1 { 0 } else { self.core_of(slot_of(key)) }
     }
 
+    #[inline]
+    pub fn has_all(&self, core: usize) -> bool {
+        self.run_from(0) == (core, SLOTS)
+    }
+
     /// The longest runs of slots with one owner, in ascending order.
     pub fn runs(&self) -> impl Iterator<Item = (Range<u16>, usize)> {
         let mut start = 0;

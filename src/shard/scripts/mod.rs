@@ -248,8 +248,8 @@ impl Shard {
 
     /// The one core that has all declared keys, if there are any.
     fn core_of_script(&self, id: CommandId, args: &Args<'_>) -> Option<ExecutorId> {
-        if self.slots.cores() == 1 {
-            return None;
+        if self.slots.has_all(self.id) {
+            return Some(self.id);
         }
         let keys = key_count(self.commands.get(id), args).ok()?;
         let mut cores = declared_keys(args, keys).map(|key| self.slots.core_of_key(key));
