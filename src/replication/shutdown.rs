@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use super::Replication;
+use super::files::Failure;
 use super::primary::io::Waiting;
 use crate::observe::replication::{ReplicaState, ReplicaStatus, Status};
 use crate::shard::barrier::BarrierWork;
@@ -158,6 +159,7 @@ impl Replication {
         if how.saves.unwrap_or(!self.config.save.0.is_empty()) {
             info!("Saving the final RDB snapshot before exiting.");
             self.save_at_end(io);
+            self.save_what_waits(io);
         } else {
             self.flush_at_end(io);
         }
@@ -169,13 +171,15 @@ impl Replication {
         stopped_at.is_some_and(|number| self.primary.machine.stream().next_number() >= number)
     }
 
-    /// The last snapshot is on disk, or cannot be saved.
-    pub(super) fn saved_last(&mut self, io: &mut ShardIo, is_well: bool) {
-        let Some(ending) = &self.ending else { return };
-        if is_well || ending.how.force {
-            return self.flush_at_end(io);
+    /// Continues the shutdown after its final snapshot has ended. Only a failure calls the shutdown off.
+    pub(super) fn saved_last(&mut self, io: &mut ShardIo, result: &Result<(), Failure>) {
+        let Some(ending) = &mut self.ending else { return };
+        ending.saves = false;
+        match result {
+            Err(Failure::GivenUp(_)) => self.save_at_end(io),
+            Err(Failure::Broken(_)) if !ending.how.force => self.cannot_end(io),
+            Err(Failure::Broken(_)) | Ok(()) => self.flush_at_end(io),
         }
-        self.cannot_end(io);
     }
 
     /// The first base of the append-only file cannot be written. Nothing, if the process is not to end.

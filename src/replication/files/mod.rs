@@ -40,6 +40,7 @@ use crate::shard::refusals::DiskTrouble;
 use crate::shard::{Hold, Message, ShardIo, Shared};
 pub use find::{Found, find};
 use restore::Restore;
+pub(super) use saving::Failure;
 pub use saving::Saved;
 use saving::Saving;
 
@@ -296,6 +297,10 @@ impl Replication {
 
     /// Ten times a second.
     pub fn tend_files(&mut self, io: &mut ShardIo) {
+        if self.is_loading() && self.ending.as_ref().is_some_and(|ending| ending.saves) {
+            // A full synchronisation began while the final snapshot waited for its turn.
+            self.saved_last(io, &Ok(()));
+        }
         self.hold_for_disk(io);
         if let Some(restore) = &mut self.files.restore {
             restore.log_progress();
@@ -314,6 +319,11 @@ impl Replication {
             && let Some(point) = schedule::due_save_point(&self.config.save.0, unsaved_changes(&self.shared), age_s)
         {
             info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
+            self.files.save_waits = true;
+        }
+        // A failed save refuses writes, so no save point would ever become due.
+        let has_failed = self.files.figures.last_save.is_some_and(|(is_well, _)| !is_well);
+        if has_failed && !self.config.save.0.is_empty() && self.files.save_retry.is_allowed(now_s) {
             self.files.save_waits = true;
         }
         if self.files.rewrite_retry.is_allowed(now_s)
@@ -341,7 +351,7 @@ impl Replication {
         self.files.log.is_some() && !self.files.rewrites_only
     }
 
-    /// Saves a snapshot of what there is now, as soon as that is possible.
+    /// Schedules the final snapshot, which the next [`Self::save_what_waits`] begins.
     pub(super) fn save_at_end(&mut self, io: &mut ShardIo) {
         if self.is_loading() {
             return self.flush_at_end(io); // there is nothing new
@@ -353,7 +363,6 @@ impl Replication {
             ending.saves = true;
         }
         self.files.save_waits = true;
-        self.save_what_waits(io);
     }
 
     /// Ends the process when the append-only file has everything. Not if the disk does not take it: then it would never end.
@@ -370,6 +379,9 @@ impl Replication {
     pub(super) fn remove_unfinished(&mut self, io: &mut ShardIo) {
         const PATIENCE: Duration = Duration::from_millis(100);
         (self.files.save_waits, self.files.rewrite_waits) = (false, false);
+        if let Some(ending) = &mut self.ending {
+            ending.saves = false;
+        }
         self.give_up_saving(io, "the node ends");
         let began = Instant::now();
         let threads = || self.files.saving_before.iter().chain(&self.files.log_before);

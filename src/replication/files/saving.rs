@@ -61,7 +61,7 @@ pub(super) struct Saving {
 }
 
 /// Why there is no new snapshot.
-pub(super) enum Failure {
+pub(in crate::replication) enum Failure {
     /// The disk does not take it, or something else is wrong: clients are to hear of it.
     Broken(String),
     /// It is no longer wanted.
@@ -339,7 +339,7 @@ impl Replication {
         self.primary.machine.end_saving(now_ms);
         self.act(io);
         if saving.purpose == Purpose::Rdb && self.ending.as_ref().is_some_and(|ending| ending.saves) {
-            return self.saved_last(io, is_well);
+            return self.saved_last(io, &result);
         }
         for answer in saving.answers {
             match is_well {
