@@ -50,7 +50,7 @@ pub use expiry::{ExpireProgress, ExpiryMode};
 pub use hash::{Dice, Hasher, KeyHash, first_position, slot_at};
 pub use loading::{Duplicate, Incoming};
 pub use removals::Removals;
-pub use scan::{Met, Next};
+pub use scan::{Met, Next, cursor_of, position_of};
 pub use slots::Moving;
 pub use snapshot::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 pub use space::{DbStats, Garbage, Keyspace, Stats};

@@ -4,9 +4,10 @@
 //! nothing: what is present from start to end has one position, and every position is passed once.
 //!
 //! Guarantees
-//! - keys of one position come together, so no cursor stands between them
+//! - a walk stops only at positions that a client's cursor can express ([`cursor_of`]); the keys between two such
+//!   positions come together
 //! - any number is a valid cursor: below the shard's range it means the start, above it the end
-//! - a call visits `count` entries and those of the last one's position, and one segment's worth of hashing more
+//! - a call visits `count` entries and those with the last one's cursor, and one segment's worth of hashing more
 //!
 //! Shards share the cursor space: a walk of the node changes the shard wherever the slots do, at a [`first_position`](super::first_position).
 
@@ -33,6 +34,21 @@ pub struct Met<'a> {
 
 /// Segments without a visit that a call passes before it returns, for each entry it was asked for.
 const EMPTY_SEGMENTS_PER_ENTRY: usize = 10;
+
+/// Bits of the cursor that a client gets: the slot and 32 bits of the hash. Clients keep cursors in doubles, which are
+/// exact below 2^53, and Lua and PHP print doubles with 14 digits, which are exact below 2^46.
+const CURSOR_BITS: u32 = 46;
+const DROPPED_BITS: u32 = u64::BITS - CURSOR_BITS;
+
+/// The cursor that a client gets for a position at which a walk has stopped.
+pub fn cursor_of(position: u64) -> u64 {
+    position >> DROPPED_BITS
+}
+
+/// The position at which a client's cursor resumes a walk. A number that is too large for a cursor means the end.
+pub fn position_of(cursor: u64) -> u64 {
+    cursor.saturating_mul(1 << DROPPED_BITS)
+}
 
 impl Keyspace {
     /// Visits some `count` entries from the cursor on.
@@ -71,11 +87,13 @@ impl Keyspace {
             sorted.extend(placed.filter(|(position, _)| *position >= from && is_below(position)));
             sorted.sort_unstable_by_key(|(position, _)| *position);
             if sorted.is_empty() {
-                empty_left -= 1;
+                empty_left = empty_left.saturating_sub(1);
             }
-            for group in sorted.chunk_by(|a, b| a.0 == b.0) {
-                if left == 0 {
-                    return Next::At(group[0].0);
+            for group in sorted.chunk_by(|a, b| cursor_of(a.0) == cursor_of(b.0)) {
+                let start = position_of(cursor_of(group[0].0));
+                // A group that starts before this segment has been visited in part.
+                if left == 0 && start >= from {
+                    return Next::At(start);
                 }
                 group.iter().for_each(|(_, entry)| visit(entry));
                 left = left.saturating_sub(group.len());
@@ -83,6 +101,7 @@ impl Keyspace {
             at = table.behind(last).filter(is_below);
             if let Some(next) = at
                 && (left == 0 || empty_left == 0)
+                && position_of(cursor_of(next)) == next
             {
                 return Next::At(next);
             }

@@ -26,6 +26,7 @@ fn scan_all(space: &Keyspace, count: usize, now_ms: u64) -> Vec<String> {
         match next {
             Next::At(at) => {
                 assert!(at > cursor, "the cursor rises");
+                assert_eq!(position_of(cursor_of(at)), at, "a client's cursor loses nothing");
                 cursor = at;
             }
             Next::End => return found,
@@ -149,7 +150,7 @@ proptest! {
                         found.insert(String::from_utf8(met.key.to_vec()).expect("text"));
                     });
                     cursor = match next {
-                        Next::At(next) => Some(next),
+                        Next::At(next) => Some(position_of(cursor_of(next))),
                         Next::End => None,
                     };
                 }

@@ -12,6 +12,7 @@ mod keyspace_events;
 mod migrate;
 mod pubsub;
 mod rdb;
+mod scan_cursors;
 mod scripts;
 mod sorted_sets;
 mod tracking;

@@ -15,7 +15,7 @@ use crate::commands::Error;
 use crate::commands::identity::Mode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::slot;
-use crate::keyspace::{first_position, slot_at};
+use crate::keyspace::{cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out};
 use crate::shard::Shard;
 use crate::shard::fanout::Call;
@@ -101,6 +101,7 @@ fn parse_cursor(cursor: &[u8], fingerprint: &str) -> Result<Option<u64>, Error> 
     let parts = str::from_utf8(cursor).ok().and_then(|text| text.split_once("-{"));
     let (issuer, rest) = parts.ok_or(INVALID)?;
     let position = rest.split_once("}-").and_then(|(_, digits)| parse_u64(digits.as_bytes())).ok_or(INVALID)?;
+    let position = position_of(position);
     let slot = slot_of(cursor);
     Ok(Some(if issuer == fingerprint && slot_at(position) == slot { position } else { first_position(slot) }))
 }
@@ -111,7 +112,7 @@ fn cursor(position: u64, fingerprint: &str) -> String {
     if position == first_position(slot) {
         format!("0-{{{tag}}}-0")
     } else {
-        format!("{fingerprint}-{{{tag}}}-{position}")
+        format!("{fingerprint}-{{{tag}}}-{}", cursor_of(position))
     }
 }
 
@@ -129,8 +130,9 @@ mod tests {
     #[test]
     fn a_cursor_leads_to_its_slot_on_every_node() {
         for start in (0..SLOTS).map(first_position) {
-            let text = cursor(start + 7, "here");
-            assert_eq!(parse_cursor(text.as_bytes(), "here").ok(), Some(Some(start + 7)), "{text}");
+            let within = start + position_of(7);
+            let text = cursor(within, "here");
+            assert_eq!(parse_cursor(text.as_bytes(), "here").ok(), Some(Some(within)), "{text}");
             assert_eq!(parse_cursor(text.as_bytes(), "elsewhere").ok(), Some(Some(start)), "{text}");
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::base::random::random_u64;
 use crate::commands::Error;
 use crate::commands::options::int;
-use crate::keyspace::{Kind, Met, Next, first_position, slot_at};
+use crate::keyspace::{Kind, Met, Next, cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out, Writer};
 use crate::shard::control::Control;
 use crate::shard::fanout::{Call, written};
@@ -222,8 +222,8 @@ pub async fn scan(call: Rc<Call>) -> Result<Out, Error> {
     let cursor = parse_u64(args.get(1)).ok_or(Error::text("ERR invalid cursor"))?;
     let mut options = ScanOptions::default();
     (2..args.len()).step_by(2).try_for_each(|at| options.take(&args, at))?;
-    let (next, found) = scan_range(&call, cursor, SLOTS, options).await?;
-    write_page(&call, &next.unwrap_or(0).to_string(), &found)
+    let (next, found) = scan_range(&call, position_of(cursor), SLOTS, options).await?;
+    write_page(&call, &next.map_or(0, cursor_of).to_string(), &found)
 }
 
 /// One page of the slots below `end`, and the position behind it; `None` behind the last slot there is.
