@@ -15,5 +15,6 @@ mod rdb;
 mod scan_cursors;
 mod scripts;
 mod sorted_sets;
+mod stream_groups;
 mod tracking;
 mod transactions;

@@ -101,18 +101,14 @@ impl Options {
 
     /// The trim that was asked for. A primary's LIMIT is no more than a trace of what its client said.
     fn trim(&self, keys: &KeyView<'_>, limits: BlockLimits) -> Result<Option<Trim>, Error> {
-        let Some(keep) = self.keep else {
-            return match self.limit {
-                None | Some(0) => Ok(None),
-                Some(_) => {
-                    Err(Error::text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"))
-                }
-            };
-        };
+        if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
+            return Err(Error::text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));
+        }
         let is_from_primary = keys.is_from_primary();
         if self.limit.is_some() && !self.approximate && !is_from_primary {
             return Err(Error::text("ERR syntax error, LIMIT cannot be used without the special ~ option"));
         }
+        let Some(keep) = self.keep else { return Ok(None) };
         let precision = match (self.approximate, self.limit) {
             (false, _) => Precision::Exact,
             (true, _) if is_from_primary => Precision::WholeBlocks { limit: 0 },
@@ -265,8 +261,12 @@ pub fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     while i < args.len() {
         i += options.take(args, i)?.ok_or(Error::Syntax)?;
     }
-    let trim = options.trim(&ctx.keys, ctx.encodings.stream)?;
-    let trim = trim.ok_or(Error::text("ERR syntax error, XTRIM must be called with a trimming strategy"))?;
+    const NO_STRATEGY: Error = Error::text("ERR syntax error, XTRIM must be called with a trimming strategy");
+    // For XTRIM, the missing strategy is reported before the missing `~`.
+    if options.keep.is_none() && options.limit == Some(0) {
+        return Err(NO_STRATEGY);
+    }
+    let trim = options.trim(&ctx.keys, ctx.encodings.stream)?.ok_or(NO_STRATEGY)?;
     let key = args.get(1);
     let trimmed = stream_to_change(&mut ctx.keys, key)?.map(|stream| trim.run(stream));
     let entries = trimmed.as_ref().map_or(0, |trimmed| trimmed.entries);

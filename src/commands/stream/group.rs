@@ -42,6 +42,12 @@ impl Options {
         }
         Ok(options)
     }
+
+    /// The counter for a group of `stream`, which cannot have read more entries than were ever added.
+    fn entries_read_of(&self, stream: &Stream) -> Option<i64> {
+        let added = i64::try_from(stream.log().entries_added()).unwrap_or(i64::MAX);
+        self.entries_read.map(|read| read.min(added))
+    }
 }
 
 /// The stream that must be there.
@@ -73,10 +79,10 @@ pub fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         id => parse_id(id)?,
     };
     let created = match stream {
-        Some(stream) => stream.create_group(name, last_id, options.entries_read),
+        Some(stream) => stream.create_group(name, last_id, options.entries_read_of(stream)),
         None => {
             let mut stream = Stream::new();
-            let created = stream.create_group(name, last_id, options.entries_read);
+            let created = stream.create_group(name, last_id, options.entries_read_of(&stream));
             ctx.keys.set_full(key, stream);
             created
         }
@@ -93,7 +99,8 @@ pub fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// XGROUP SETID key group <id | $> [ENTRIESREAD entries-read]
 pub fn xgroup_setid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args, false)?;
-    let last_id = required(ctx, args.get(2))?.log().last_id();
+    let stream = required(ctx, args.get(2))?;
+    let (last_id, entries_read) = (stream.log().last_id(), options.entries_read_of(stream));
     let group = required_group(ctx, args)?;
     if args.len() != 5 && args.len() != 7 {
         return Err(Error::subcommand_syntax(args));
@@ -102,7 +109,7 @@ pub fn xgroup_setid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         b"$" => last_id,
         id => Id::parse_or_edge(id, 0).ok_or(super::INVALID_ID)?,
     };
-    group.entries_read = options.entries_read;
+    group.entries_read = entries_read;
     event(&mut ctx.keys, args.get(2), "xgroup-setid");
     ctx.changed(1);
     ctx.out.ok();

@@ -92,16 +92,18 @@ impl Group {
         &self.name
     }
 
-    /// How many entries are yet to be delivered; `None` if that cannot be told. Negative if `entries_read` was set too high.
+    /// How many entries are yet to be delivered; `None` if that is unknown. The rules are those of Redis 8.8, except
+    /// that a counter which XGROUP or XSETID has put beyond the end of the stream is ignored.
     pub fn lag(&self, log: &Log) -> Option<i64> {
-        if log.entries_added() == 0 {
+        if log.entries_added() == 0 || log.is_empty() {
             return Some(0);
         }
-        let read = match self.entries_read {
-            Some(read) if !deleted_from(log, self.last_id) => read,
-            Some(_) | None => entries_up_to(log, self.last_id)?,
-        };
-        Some((log.entries_added() as i64).wrapping_sub(read))
+        if self.last_id < log.first_id() && log.max_deleted_id() < log.first_id() {
+            return Some(log.len() as i64);
+        }
+        let unread = |read: i64| (log.entries_added() as i64).checked_sub(read).filter(|lag| *lag >= 0);
+        let counted = self.entries_read.filter(|_| !deleted_from(log, self.last_id));
+        counted.and_then(unread).or_else(|| entries_up_to(log, self.last_id).and_then(unread))
     }
 
     /// An entry is delivered to one of the group's consumers: moves `last_id` and `entries_read`, if the entry is new to the group.
@@ -109,8 +111,10 @@ impl Group {
         if id <= self.last_id {
             return;
         }
+        // Entries that were trimmed or deleted before the group got to them count as read.
+        let skips_none = self.last_id >= log.first_id() && !deleted_from(log, self.last_id);
         match &mut self.entries_read {
-            Some(read) if !deleted_from(log, id) => *read = read.wrapping_add(1),
+            Some(read) if skips_none => *read = read.wrapping_add(1),
             _ if log.entries_added() > 0 => self.entries_read = entries_up_to(log, id),
             _ => {}
         }
@@ -328,7 +332,13 @@ pub fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
     if log.entries_added() == 0 {
         return Some(0);
     }
-    if id == log.last_id() || (log.is_empty() && id < log.last_id()) {
+    if log.is_empty() && id <= log.last_id() {
+        return Some(added);
+    }
+    if id != Id::MIN && id < log.max_deleted_id() {
+        return None;
+    }
+    if id == log.last_id() {
         return Some(added);
     }
     if id > log.last_id() {
@@ -346,5 +356,5 @@ pub fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
 /// Whether an entry from `start` on may have been deleted. Redis: `streamRangeHasTombstones`.
 fn deleted_from(log: &Log, start: Id) -> bool {
     let deleted = log.max_deleted_id();
-    !log.is_empty() && deleted != Id::MIN && log.first_id() <= deleted && start <= deleted
+    !log.is_empty() && deleted != Id::MIN && start <= deleted
 }

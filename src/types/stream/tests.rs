@@ -396,7 +396,8 @@ fn lag_as_redis_tells_it() {
     assert_eq!((lag(&stream), stream.group(b"g").unwrap().entries_read), (Some(0), Some(10)));
     stream.log_mut().trim(Keep::Last(3), Precision::Exact);
     assert_eq!(entries_up_to(stream.log(), Id::new(8, 0)), Some(8));
-    assert_eq!(entries_up_to(stream.log(), Id::new(1, 0)), Some(7));
+    assert_eq!(entries_up_to(stream.log(), Id::new(1, 0)), None);
+    assert_eq!(entries_up_to(stream.log(), Id::new(6, 0)), Some(7));
     assert_eq!(entries_up_to(stream.log(), Id::new(9, 0)), None);
     assert_eq!(entries_up_to(stream.log(), Id::new(11, 0)), None);
     stream.log_mut().trim(Keep::Last(0), Precision::Exact);

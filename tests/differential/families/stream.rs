@@ -203,6 +203,8 @@ fn xadd(g: &mut Gen) -> Args {
     }
     if g.rng.chance(8) {
         trim(g, &mut args);
+    } else if g.rng.chance(40) {
+        args.extend([g.spelled("LIMIT"), g.rng.pick(&["0", "1"]).as_bytes().to_vec()]);
     }
     let new = new_id(g);
     // What a clock says is no good: see `special`.
@@ -385,7 +387,8 @@ fn xsetid(g: &mut Gen) -> Args {
     delete
 }
 
-/// Without what a clock says: how long ago, and when, something was delivered or tried. And without what Redis 7.2 added.
+/// Without what a clock says: how long ago, and when, something was delivered or tried. And without what Redis 7.2 added,
+/// and the counters that [`counted_reads`] compares.
 fn timeless(reply: Reply) -> Reply {
     let Reply::Array(items) = reply else { return reply };
     let mut items: Vec<Reply> = items.into_iter().map(timeless).collect();
@@ -400,12 +403,33 @@ fn timeless(reply: Reply) -> Reply {
             items.drain(at..at + 2);
         }
     }
-    for time in ["idle", "seen-time"] {
-        if let Some(at) = items.iter().position(|item| is(item, time)) {
+    for unequal in ["idle", "seen-time", "entries-read", "lag"] {
+        if let Some(at) = items.iter().position(|item| is(item, unequal)) {
             items[at + 1] = Reply::Int(0);
         }
     }
     Reply::Array(items)
+}
+
+/// A group's `entries-read` and `lag` follow Redis 8.8, which counts differently from 7.0 after a trim, a deletion or
+/// ENTRIESREAD. This stream meets none of them, so both fields are compared.
+fn counted_reads(g: &mut Gen) -> Args {
+    let mut added = 0;
+    let mut lines = vec!["DEL counted".to_owned(), "XGROUP CREATE counted first 0 MKSTREAM".to_owned()];
+    for _ in 0..g.count(12) {
+        let group = g.rng.pick(&["first", "second"]);
+        lines.push(match g.rng.below(6) {
+            0 => format!("XGROUP CREATE counted {group} {}", g.rng.pick(&["0", "1", "2", "$"])),
+            1 | 2 => format!("XREADGROUP GROUP {group} c COUNT {} STREAMS counted >", g.count(3)),
+            _ => {
+                added += 1;
+                format!("XADD counted {added} a b")
+            }
+        });
+        lines.push("XINFO GROUPS counted".to_owned());
+    }
+    g.next.extend(lines.iter().map(|line| Step::Command(words(line), Compare::Exact)));
+    words("XLEN counted")
 }
 
 const TIMELESS: Compare = Compare::Through(timeless);
@@ -475,6 +499,7 @@ const RULES: &[Rule] = &[
     }),
     rule(10, xclaim),
     rule(6, xautoclaim),
+    rule(2, counted_reads),
     ruled(8, TIMELESS, xpending),
     ruled(4, TIMELESS, |g| with(words("XINFO"), [g.spelled("STREAM"), key(g)])),
     ruled(4, TIMELESS, |g| {
