@@ -284,7 +284,7 @@ impl Cluster {
             return Err("it has changed its primary");
         }
         if header.options & option::FORCE_VOTE == 0 {
-            let is_gone = primary.has_failed() || (key == MYSELF && self.handover.is_leaving());
+            let is_gone = primary.has_failed() || (key == MYSELF && self.handover.has_resigned());
             if !is_gone {
                 return Err("its primary is up");
             }

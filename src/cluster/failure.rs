@@ -133,7 +133,9 @@ impl Cluster {
         let State { is_covered, is_in_minority, serves_from_ms, .. } = self.state;
         let is_ok = is_covered
             && !is_in_minority
-            && (self.state.is_ok || !self.myself().is_voter() || self.clock.is_due(serves_from_ms));
+            && (self.state.is_ok
+                || !self.myself().is_voter()
+                || (self.clock.is_due(serves_from_ms) && (serves_from_ms == 0 || !self.may_have_granted())));
         if is_ok == self.state.is_ok {
             return;
         }

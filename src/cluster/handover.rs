@@ -2,16 +2,24 @@
 //!
 //! No acknowledged write is lost in a manual failover: the primary pauses writes and names its final offset, the replica asks for votes only when it has
 //! reached that offset, and the primary stays paused for longer than the replica keeps trying.
+//!
+//! The replica takes all slots that its primary has at the pause. So the primary first aborts its slot migrations, and
+//! waits for the outcome of any that is in its hand-over.
+//!
+//! A Redis or Valkey replica cannot be asked over the bus to take over, but does when its primary has failed. A primary
+//! that shuts down therefore resigns: it pauses writes, waits until that replica has them all, and reports itself failed.
 
 use tracing::{info, warn};
 
 use super::node::NodeId;
 use super::table::{Key, MYSELF};
 use super::wire::{Body, Dialect, Header, option};
-use super::{Action, Cluster};
+use super::{Action, Cluster, Drain};
 
 /// How much longer than the replica the primary waits, so that the news of a last-moment promotion finds it paused.
 const PAUSE_MARGIN_MS: u64 = 1000;
+/// How often a Redis or Valkey successor is asked for its offset.
+const OFFSET_POLL_MS: u64 = 20;
 
 #[derive(Default)]
 pub struct Handover {
@@ -23,6 +31,7 @@ pub struct Handover {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Manual {
     /// On the primary.
+    Draining(Drain),
     Pausing,
     Paused {
         offset: u64,
@@ -37,8 +46,19 @@ pub enum Manual {
 
 #[derive(Clone, Copy)]
 enum Leaving {
-    Waiting { successor: NodeId, until_ms: u64 },
+    Waiting { successor: NodeId, until_ms: u64, step: Succession },
     Done,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Succession {
+    /// A Basalt replica has been asked for a manual failover.
+    Requested,
+    /// A Redis or Valkey replica does not have all writes yet.
+    CatchingUp {
+        poll_ms: u64,
+    },
+    Resigned,
 }
 
 impl Handover {
@@ -51,13 +71,39 @@ impl Handover {
         matches!(self.manual, Some((Manual::Ready, _)))
     }
 
-    /// Whether this primary waits for a replica to take over before the process ends.
-    pub fn is_leaving(&self) -> bool {
-        matches!(self.leaving, Some(Leaving::Waiting { .. }))
+    /// Whether this primary has reported itself failed, and waits for a replica to take over.
+    pub fn has_resigned(&self) -> bool {
+        matches!(self.leaving, Some(Leaving::Waiting { step: Succession::Resigned, .. }))
     }
 }
 
 impl Cluster {
+    /// Whether a planned failover of this primary has begun. No slot migration may reach its hand-over then.
+    pub fn is_failing_over(&self) -> bool {
+        self.myself().is_primary() && self.handover.manual.is_some()
+    }
+
+    /// What a planned failover waits for. [`Event::Drained`](super::Event::Drained) answers.
+    pub fn wanted_drain(&self) -> Option<Drain> {
+        let Some((Manual::Draining(drain), _)) = self.handover.manual else { return None };
+        (!self.has_contestable_import()).then_some(drain)
+    }
+
+    /// Whether a hand-over on SIGTERM is safe. It is not if this node has files and its successor has none: the node would
+    /// come back as a replica, and after a stop of the whole cluster its slots would belong to an empty primary.
+    pub fn has_durable_successor(&self) -> bool {
+        let Some(key) = self.best_successor().filter(|key| self.is_less_durable(*key)) else { return true };
+        warn!(
+            "Keeping my slots: replica {} saves no data. Turn on 'appendonly' or 'save' there, or use SHUTDOWN FAILOVER.",
+            self.table[key]
+        );
+        false
+    }
+
+    fn is_less_durable(&self, key: Key) -> bool {
+        self.table[key].profile().is_volatile && !self.myself().profile().is_volatile
+    }
+
     /// On a replica: begins a manual failover at that step.
     pub(super) fn begin_manual_failover(&mut self, step: Manual) {
         self.election = None;
@@ -70,7 +116,7 @@ impl Cluster {
     pub(super) fn on_manual_failover(&mut self, sender: Key) {
         if self.myself().is_primary() && self.table[sender].primary() == Some(MYSELF) {
             info!("Manual failover requested by replica {}.", self.table[sender]);
-            self.pause_writes();
+            self.pause_for(sender);
         } else if self.myself().primary() == Some(sender)
             && self.handover.manual.is_none()
             && self.handover.leaving.is_none()
@@ -80,14 +126,25 @@ impl Cluster {
         }
     }
 
-    fn pause_writes(&mut self) {
-        let step = self.handover.manual.map(|(step, _)| step);
+    /// Begins the pause in which that replica takes over, or extends it.
+    fn pause_for(&mut self, replica: Key) {
+        let drain = if self.table[replica].dialect == Dialect::Basalt { Drain::HandOvers } else { Drain::Removals };
+        let step = match self.handover.manual {
+            None => Manual::Draining(drain),
+            Some((Manual::Draining(before), _)) => Manual::Draining(drain.max(before)),
+            Some((step, _)) => step,
+        };
         let until_ms = self.now() + self.config.cluster_manual_failover_timeout + PAUSE_MARGIN_MS;
-        self.handover.manual = Some((step.unwrap_or(Manual::Pausing), until_ms));
-        if step.is_none() {
-            self.actions.push(Action::PauseWrites);
-        } else if let Some(offset) = self.handover.paused_offset() {
+        self.handover.manual = Some((step, until_ms));
+        if let Manual::Paused { offset } = step {
             self.writes_paused(offset);
+        }
+    }
+
+    pub(super) fn drained(&mut self) {
+        if let Some((step @ Manual::Draining(_), _)) = &mut self.handover.manual {
+            *step = Manual::Pausing;
+            self.actions.push(Action::PauseWrites);
         }
     }
 
@@ -96,10 +153,6 @@ impl Cluster {
         *step = Manual::Paused { offset };
         self.changed_in_memory();
         self.push(self.myself().replicas.clone(), &[]);
-        // Redis and Valkey cannot be asked over the bus to take over, but they do when they hear that their primary has failed.
-        if self.successor().is_some_and(|key| self.table[key].dialect != Dialect::Basalt) {
-            self.send(&self.table.peers(), &Body::Fail(self.myself().id));
-        }
     }
 
     pub(super) fn watch_for_pause(&mut self, sender: Key, header: &Header) {
@@ -135,34 +188,34 @@ impl Cluster {
     }
 
     pub(super) fn leave(&mut self) {
-        if self.handover.is_leaving() {
+        if matches!(self.handover.leaving, Some(Leaving::Waiting { .. })) {
             return;
         }
-        let merit = |key: &Key| {
-            let node = &self.table[*key];
-            (node.offset > 0, node.dialect == Dialect::Basalt, node.offset)
-        };
-        let candidates = self.myself().replicas.iter().copied().filter(|key| self.can_take_over(*key));
-        let Some(key) = candidates.max_by_key(merit) else {
+        let Some(key) = self.best_successor() else {
             return self.may_leave();
         };
         info!("Handing my slots over to replica {} before shutting down", self.table[key]);
         let until_ms = self.now() + self.config.cluster_manual_failover_timeout;
-        self.handover.leaving = Some(Leaving::Waiting { successor: self.table[key].id, until_ms });
-        if self.table[key].dialect == Dialect::Basalt {
+        let step = if self.table[key].dialect == Dialect::Basalt {
             self.send(&[key], &Body::ManualFailover);
+            Succession::Requested
         } else {
-            self.pause_writes();
-        }
+            self.pause_for(key);
+            Succession::CatchingUp { poll_ms: 0 }
+        };
+        self.handover.leaving = Some(Leaving::Waiting { successor: self.table[key].id, until_ms, step });
+    }
+
+    fn best_successor(&self) -> Option<Key> {
+        let merit = |key: &Key| {
+            let node = &self.table[*key];
+            (node.offset > 0, !self.is_less_durable(*key), node.dialect == Dialect::Basalt, node.offset)
+        };
+        self.myself().replicas.iter().copied().filter(|key| self.can_take_over(*key)).max_by_key(merit)
     }
 
     pub(super) fn stay(&mut self) {
         self.handover.leaving = None;
-    }
-
-    fn successor(&self) -> Option<Key> {
-        let Some(Leaving::Waiting { successor, .. }) = &self.handover.leaving else { return None };
-        self.table.find(successor)
     }
 
     fn can_take_over(&self, replica: Key) -> bool {
@@ -174,13 +227,36 @@ impl Cluster {
     }
 
     pub(super) fn advance_leaving(&mut self) {
-        let Some(Leaving::Waiting { until_ms, .. }) = self.handover.leaving else { return };
-        if self.clock.is_due(until_ms) || !self.successor().is_some_and(|key| self.can_take_over(key)) {
+        let Some(Leaving::Waiting { successor, until_ms, step }) = self.handover.leaving else { return };
+        let key = self.table.find(&successor).filter(|key| self.can_take_over(*key));
+        let Some(key) = key.filter(|_| !self.clock.is_due(until_ms)) else {
             if self.myself().is_voter() {
                 warn!("No replica has taken over my slots: shutting down all the same");
             }
-            self.may_leave();
+            return self.may_leave();
+        };
+        let (Succession::CatchingUp { poll_ms }, Some(offset)) = (step, self.handover.paused_offset()) else { return };
+        // An offset beyond the end of this node's stream belongs to another history.
+        if (offset..=offset.max(self.myself().offset)).contains(&self.table[key].offset) {
+            self.resign(key);
+        } else if self.clock.is_due(poll_ms) {
+            let poll_ms = self.now() + OFFSET_POLL_MS;
+            self.handover.leaving =
+                Some(Leaving::Waiting { successor, until_ms, step: Succession::CatchingUp { poll_ms } });
+            self.clock.is_due(poll_ms);
+            self.ping(key, Vec::new());
         }
+    }
+
+    /// Reports this node as failed. The election gets the whole timeout, however long the successor took to catch up.
+    fn resign(&mut self, key: Key) {
+        info!("Replica {} has all my writes: reporting myself as failed so that it takes over", self.table[key]);
+        let until_ms = self.now() + self.config.cluster_manual_failover_timeout;
+        self.handover.leaving =
+            Some(Leaving::Waiting { successor: self.table[key].id, until_ms, step: Succession::Resigned });
+        self.clock.is_due(until_ms);
+        self.pause_for(key);
+        self.send(&self.table.peers(), &Body::Fail(self.myself().id));
     }
 
     fn may_leave(&mut self) {

@@ -2,13 +2,17 @@
 //!
 //! The source may take a new epoch at the same moment, as when it imports other slots. Its heartbeats still list the slots that it has handed over, and would
 //! win them back. So for one node timeout, during which the source is certain to be paused, the target answers such a claim with a still greater epoch.
+//!
+//! A source that restarts has forgotten its grant. The target does not claim once it has heard from the new process, and
+//! the source does not serve until every primary has answered it or the grant has expired.
 
 use tracing::info;
 
-use super::Cluster;
-use super::node::NodeId;
+use super::migration::Timeouts;
+use super::node::{Node, NodeId};
 use super::ranges::Ranges;
 use super::table::{Key, MYSELF};
+use super::{Cluster, Interruption};
 use crate::slots::SlotSet;
 
 /// No two have a slot in common, which bounds their number.
@@ -29,6 +33,26 @@ impl Cluster {
             // The answer shows whether it has accepted the claim.
             self.ping(key, Vec::new());
         }
+    }
+
+    /// The driver passes these to all migration jobs before it lets any of them take a step.
+    pub fn take_interruptions(&mut self) -> impl Iterator<Item = Interruption> + use<> {
+        std::mem::take(&mut self.interruptions).into_iter()
+    }
+
+    /// Whether a silent primary could still honour a grant that this node gave before it restarted.
+    pub(super) fn may_have_granted(&mut self) -> bool {
+        let is_silent = |(key, node): (Key, &Node)| {
+            key != MYSELF && node.is_primary() && node.pong_received_ms == 0 && !node.has_failed()
+        };
+        let expires_ms = self.clock.started_ms + Timeouts::of(&self.config).grant_ms();
+        self.now() < expires_ms && self.table.members().any(is_silent) && !self.clock.is_due(expires_ms)
+    }
+
+    /// Whether a source may still contest a claim of this node.
+    pub(super) fn has_contestable_import(&self) -> bool {
+        let is_primary = |id| self.table.find(id).is_some_and(|key| self.table[key].is_primary());
+        self.fresh_imports.iter().any(|import| import.until_ms > self.now() && is_primary(&import.source))
     }
 
     pub(super) fn forget_imports(&mut self, slots: &SlotSet) {

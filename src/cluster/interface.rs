@@ -5,6 +5,7 @@
 //! - `handle(Event, now_ms)`, `command(&Request, now_ms, &mut Writer) -> Outcome`, `wakes_at() -> u64`
 //! - `take_unsaved() -> bool`, `nodes_conf() -> String`, `take_actions() -> Vec<Action>`
 //! - `take_topology_changed() -> bool`, `topology() -> Topology`, `primary_address() -> Option<PrimaryAddress>`, `reset_stats()`
+//! - for slot migration: `take_interruptions()`, `is_failing_over() -> bool`, `wanted_drain() -> Option<Drain>`
 //!
 //! At the end of each tick the driver first saves, then gives the cores the topology and the role, then carries out the actions.
 
@@ -47,10 +48,30 @@ pub enum Event<'a> {
     ClaimSlots(&'a SlotSet),
     /// An atomic migration of these slots to another node begins.
     Exporting(&'a SlotSet),
+    /// The condition that `wanted_drain` names is met.
+    Drained,
     /// The process is to end: a primary hands its slots to a replica. Always answered by [`Action::MayLeave`].
     Leave,
     /// The shutdown is called off. A failover that has begun goes on.
     Stay,
+}
+
+/// What a primary waits for before it pauses writes for a planned failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Drain {
+    /// No migration is in its hand-over. A Basalt successor removes leftover keys by itself.
+    HandOvers,
+    /// All migrations have ended and all keys of other nodes' slots are removed: Redis and Valkey would keep them.
+    Removals,
+}
+
+/// News about a node, named by its ID, that makes a migration from or to it unsafe.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Interruption {
+    /// One of its replicas has asked for votes, and may take the slots that it has now.
+    Election(String),
+    /// It has restarted, and has forgotten any grant.
+    Restart(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

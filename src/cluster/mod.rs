@@ -6,6 +6,7 @@
 //! - an election has at most one winner for each epoch: a voter votes once in an epoch, and the vote is on disk before it is sent
 //! - of two claims to a slot the one with the greater configuration epoch wins, on every node
 //! - a primary stops serving when it has not heard from a majority of the voters for the node timeout (after a stall of its own, within half of that)
+//! - a planned failover and the hand-over of a slot migration never overlap on one node
 //! - every step follows from the event that allows it, not from a periodic check
 //! - between Basalt nodes, the cost of a heartbeat that changes nothing does not depend on the number of nodes or slots
 
@@ -56,13 +57,23 @@ pub fn node_timeout_ms(config: &Config) -> u64 {
     config.cluster_node_timeout.max(MIN_NODE_TIMEOUT_MS)
 }
 
+/// Whether the node has its data again when it is stopped with SIGTERM and started.
+fn keeps_data_on_sigterm(config: &Config) -> bool {
+    let words = &config.shutdown_on_sigterm;
+    config.appendonly || words.has("save") || !(words.has("nosave") || config.save.0.is_empty())
+}
+
 pub struct Cluster {
     config: Config,
     table: Table,
     current_epoch: u64,
     /// This node's, or on a replica its primary's.
     open_slots: OpenSlots,
+    /// On a replica: its primary reports `open_slots`, so keys of any other foreign slot are leftovers.
+    knows_imports: bool,
     fresh_imports: Vec<imports::FreshImport>,
+    /// At most two per node.
+    interruptions: BTreeSet<Interruption>,
     /// The blacklist: nodes that gossip must not bring back, and until when.
     forgotten: BTreeMap<NodeId, u64>,
     bus: bus::Bus,
@@ -125,7 +136,9 @@ impl Cluster {
             table: Table::new(myself),
             current_epoch: 0,
             open_slots: OpenSlots::new(),
+            knows_imports: false,
             fresh_imports: Vec::new(),
+            interruptions: BTreeSet::new(),
             forgotten: BTreeMap::new(),
             bus: bus::Bus::default(),
             state: failure::State::default(),
@@ -176,6 +189,7 @@ impl Cluster {
             client_tls_port: config.cluster_announce_client_tls_port,
             zone: config.availability_zone.clone(),
             cores: myself.profile().cores.clone(),
+            is_volatile: !keeps_data_on_sigterm(config),
         };
         let no_failover = config.cluster_replica_no_failover;
         if myself.set_profile(&profile) || myself.address != address || myself.no_failover != no_failover {
@@ -215,6 +229,7 @@ impl Cluster {
             Event::Loaded(slots) => self.reconcile_with_data(slots),
             Event::ClaimSlots(slots) => self.claim_import(slots),
             Event::Exporting(slots) => self.forget_imports(slots),
+            Event::Drained => self.drained(),
             Event::Leave => self.leave(),
             Event::Stay => self.stay(),
         }

@@ -71,6 +71,8 @@ pub struct Profile {
     pub client_tls_port: u16,
     pub zone: String,
     pub cores: Vec<CoreEndpoint>,
+    /// It saves nothing when it stops. Only Basalt nodes announce this.
+    pub is_volatile: bool,
 }
 
 static EMPTY_PROFILE: std::sync::LazyLock<Profile> = std::sync::LazyLock::new(Profile::default);

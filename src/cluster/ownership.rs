@@ -27,18 +27,29 @@ impl Cluster {
         }
         self.take_claim(sender, header.config_epoch, &header.slots);
         self.learn_shard(sender, heartbeat.shard);
-        self.finish_released_imports(sender);
+        // While a replica may be taking over, a new epoch of this node could outrank the one that the replica wins.
+        let may_take_epoch = self.handover.paused_offset().is_none();
+        if may_take_epoch {
+            self.finish_released_imports(sender);
+        }
         self.correct_claim(link, sender, header);
-        self.resolve_collision(sender, header.config_epoch);
-        if let Some(open) = &heartbeat.open_slots
-            && self.myself().primary() == Some(sender)
-        {
-            let mut open = open.clone();
-            open.retain(|_, (_, other)| self.table.find(other).is_some());
-            if open != self.open_slots {
-                self.open_slots = open;
-                self.changed();
-            }
+        if may_take_epoch {
+            self.resolve_collision(sender, header.config_epoch);
+        }
+        if self.myself().primary() == Some(sender) {
+            self.learn_open_slots(sender, heartbeat);
+        }
+    }
+
+    fn learn_open_slots(&mut self, primary: Key, heartbeat: &Heartbeat) {
+        let is_basalt = self.table[primary].dialect == Dialect::Basalt;
+        let knows_imports = is_basalt && (self.knows_imports || heartbeat.open_slots.is_some());
+        self.is_unsaved |= std::mem::replace(&mut self.knows_imports, knows_imports) != knows_imports;
+        let Some(mut open) = heartbeat.open_slots.clone() else { return };
+        open.retain(|_, (_, other)| self.table.find(other).is_some());
+        if open != self.open_slots {
+            self.open_slots = open;
+            self.changed();
         }
     }
 
@@ -73,7 +84,7 @@ impl Cluster {
                 }
             }
             self.table.set_role(sender, Role::Replica(primary));
-            self.news.for_replicas |= primary == Some(MYSELF) && !self.open_slots.is_empty();
+            self.news.for_replicas |= primary == Some(MYSELF);
             self.changed();
         }
         if let Some(primary) = primary.filter(|_| self.myself().primary() == Some(sender))
@@ -127,6 +138,10 @@ impl Cluster {
             if self.myself().is_primary() {
                 info!("Slots{lost} now belong to node {}: deleting their keys", self.table[key]);
                 self.actions.push(Action::DropSlots(lost.iter().collect()));
+                // A replica that took over without this news would claim the slots under a greater epoch.
+                let replicas = self.myself().replicas.iter();
+                let links: Vec<LinkId> = replicas.filter_map(|replica| self.table[*replica].outgoing).collect();
+                links.into_iter().for_each(|link| self.send_update(link, key));
             }
         } else if !self.table[head].is_voter() && self.is_in_my_shard(key) && epoch > self.table[head].config_epoch {
             info!(
@@ -313,6 +328,7 @@ impl Cluster {
 
     /// Makes this replica a primary with the slots of its primary.
     pub(super) fn promote(&mut self, epoch: u64) {
+        self.drop_leftovers();
         let slots = self.table[self.table.head(MYSELF)].slots.clone();
         self.change_role(Role::Primary);
         self.table.assign(&slots, Some(MYSELF));
@@ -320,7 +336,26 @@ impl Cluster {
         self.state.serves_from_ms = 0;
     }
 
+    /// Removes the keys that the primary of this replica had no time to remove: those of lost slots and aborted imports.
+    ///
+    /// Keys of a slot that the primary was importing key by key exist nowhere else. So nothing is removed unless the
+    /// primary has reported its open slots, on a bus link that has worked for as long as the replication link.
+    fn drop_leftovers(&mut self) {
+        let head = self.table.head(MYSELF);
+        let current_until_ms = self.table[head].heard_ms + self.node_timeout() / 2;
+        if !self.knows_imports || self.replication.primary_heard_ms.is_some_and(|heard_ms| heard_ms > current_until_ms)
+        {
+            return;
+        }
+        let foreign = self.table.voters().filter(|key| *key != head).flat_map(|key| self.table[key].slots.iter());
+        let slots: SlotSet = foreign.filter(|slot| !self.open_slots.contains_key(slot)).collect();
+        if !slots.is_empty() {
+            self.actions.push(Action::DropSlots(slots));
+        }
+    }
+
     pub(super) fn change_role(&mut self, role: Role) {
+        self.knows_imports = false;
         self.table.set_role(MYSELF, role);
         self.election = None;
         self.end_handover();

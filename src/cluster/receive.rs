@@ -9,7 +9,7 @@ use super::limits::MAX_CONTROL_FRAME_BYTES;
 use super::node::Role;
 use super::table::{Key, MYSELF};
 use super::wire::{self, Body, Dialect, Header, Heartbeat, Packet, Payload, flag, kind};
-use super::{Action, Cluster, LinkId, Publication};
+use super::{Action, Cluster, Interruption, LinkId, Publication};
 
 /// The value of DEBUG DROP-CLUSTER-PACKET-FILTER that drops every type.
 const DROP_ALL: i64 = -2;
@@ -124,6 +124,7 @@ impl Cluster {
         }
         self.watch_for_rivals(header, body);
         self.watch_for_pause(sender, header);
+        self.watch_for_interruptions(sender, header, body);
         match body {
             Body::Heartbeat(kind, heartbeat) => self.on_heartbeat(link, sender, *kind, header, heartbeat, is_compact),
             Body::Fail(node) => self.on_fail(sender, node),
@@ -135,6 +136,16 @@ impl Cluster {
         }
         if linked.is_none() {
             self.identify_link(link, sender);
+        }
+    }
+
+    fn watch_for_interruptions(&mut self, sender: Key, header: &Header, body: &Body<'_>) {
+        let node = &self.table[sender];
+        if let (Body::VoteRequest, Some(primary)) = (body, header.primary.filter(|id| self.table.find(id).is_some())) {
+            self.interruptions.insert(Interruption::Election(primary.to_string()));
+        }
+        if node.mark.zip(header.mark).is_some_and(|(known, mark)| known.incarnation != mark.incarnation) {
+            self.interruptions.insert(Interruption::Restart(node.id.to_string()));
         }
     }
 

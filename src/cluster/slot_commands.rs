@@ -70,6 +70,10 @@ impl Cluster {
                         "ERR Can't assign hashslot {slot} to a different node while I still hold keys for this hash slot."
                     )));
                 }
+                if owner == MYSELF && !is_mine && self.handover.paused_offset().is_some() {
+                    // The new epoch could outrank the one that the replica is about to win.
+                    return Err(Error::text("TRYAGAIN A manual failover of this node is in progress"));
+                }
                 self.give_slot(slot, owner, request);
             }
             _ => return Err(INVALID_ACTION),

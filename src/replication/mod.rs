@@ -328,8 +328,13 @@ impl Replication {
             let saves = words.has("save").then_some(true).or(words.has("nosave").then_some(false));
             let now = words.has("now");
             let by_default = signal == Signal::Terminate && self.config.cluster_failover_on_sigterm && !now;
-            let how =
-                Shutdown { saves, now, force: words.has("force"), fails_over: by_default || words.has("failover") };
+            let is_safe = || self.cluster.as_ref().is_none_or(|cluster| cluster.machine.has_durable_successor());
+            let how = Shutdown {
+                saves,
+                now,
+                force: words.has("force"),
+                fails_over: words.has("failover") || (by_default && is_safe()),
+            };
             self.shut_down(io, how, None);
         }
     }

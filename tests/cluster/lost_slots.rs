@@ -1,7 +1,9 @@
 //! The keys of slots that a node loses or flushes.
 
-use crate::common::{Conn, Kind, info_number, slot_of, wait_until};
-use crate::support::Cluster;
+use crate::common::{Conn, Kind, Reply, info_number, slot_of, wait_until};
+use crate::failover::wait_for_promotion;
+use crate::migration::{restart, tagged_keys};
+use crate::support::{Cluster, line_of};
 
 /// More than one step removes.
 const KEYS: usize = 5000;
@@ -74,4 +76,63 @@ fn a_slot_is_not_given_away_under_a_write() {
         let (written, given) = (writer.argv(&["SET", &key, "1"]), admin.read().unwrap());
         assert!(written.is_error() != given.is_error(), "{key}: {written:?}, {given:?}");
     }
+}
+
+/// The first node loses slot 3300 and cannot remove its keys. Returns the connection that holds the removal up.
+fn lose_slot_during_pause(cluster: &Cluster) -> Conn {
+    let mut conn = cluster.nodes[0].conn();
+    fill(&mut conn);
+    assert_eq!(conn.ok("WAIT 1 0").int(), 1);
+    conn.ok("CLIENT PAUSE 600000 WRITE");
+    seize(cluster, 1);
+    conn
+}
+
+#[test]
+fn a_promoted_replica_removes_the_keys_of_lost_slots_but_not_imported_ones() {
+    for restarts in [false, true] {
+        let directives = [("appendonly", "yes"), ("appendfsync", "always")];
+        let mut cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Basalt(2)], &directives);
+        let (imported, mut conn) = (cluster.key_of(1), cluster.nodes[0].conn());
+        conn.ok(&format!("CLUSTER SETSLOT {} IMPORTING {}", slot_of(imported.as_bytes()), cluster.ids[1]));
+        conn.ok("ASKING");
+        conn.ok(&format!("SET {imported} 1"));
+        lose_slot_during_pause(&cluster);
+        if restarts {
+            let replica = &cluster.nodes[2];
+            wait_until("the replica knows the owner", || line_of(replica, &cluster.ids[1]).contains(" 3300 "));
+            replica.conn().ok("CLUSTER SAVECONFIG");
+            cluster.nodes[0].kill();
+            cluster.nodes[2].stop();
+            restart(&mut cluster.nodes[2]);
+            assert_eq!(tagged_keys(&cluster.nodes[2]), KEYS as i64);
+        }
+        let mut conn = cluster.nodes[2].conn();
+        conn.ok(if restarts { "CLUSTER FAILOVER TAKEOVER" } else { "CLUSTER FAILOVER" });
+        wait_until("the leftovers are gone", || tagged_keys(&cluster.nodes[2]) == 0);
+        assert_eq!(conn.ok("KEYS *").items(), [Reply::Bulk(imported.into_bytes())]);
+    }
+}
+
+#[test]
+fn a_redis_replica_takes_over_after_the_removal() {
+    let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Redis], &[]);
+    let mut conn = lose_slot_during_pause(&cluster);
+    cluster.nodes[2].conn().ok("CLUSTER FAILOVER");
+    wait_until("the primary has the request", || cluster.nodes[0].log().contains("Manual failover requested"));
+    conn.ok("CLIENT UNPAUSE");
+    wait_for_promotion(&cluster.nodes[2], "f");
+    assert_eq!(tagged_keys(&cluster.nodes[2]), 0);
+}
+
+#[test]
+fn a_slot_is_opened_for_import_only_after_its_removal() {
+    let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Basalt(1)], &[]);
+    let (mut conn, mut importer) = (lose_slot_during_pause(&cluster), cluster.nodes[0].conn());
+    importer.send(&["CLUSTER", "SETSLOT", "3300", "IMPORTING", &cluster.ids[1]]).unwrap();
+    wait_until("the command has arrived", || conn.ok("CLIENT LIST").text().contains("cmd=cluster|setslot"));
+    conn.ok("CLUSTER SAVECONFIG");
+    assert!(!line_of(&cluster.nodes[0], &cluster.ids[0]).contains("-<-"));
+    conn.ok("CLIENT UNPAUSE");
+    assert_eq!((importer.read().unwrap().text().as_str(), tagged_keys(&cluster.nodes[0])), ("OK", 0));
 }

@@ -22,7 +22,7 @@ fn pipeline(conn: &mut Conn, lines: impl Iterator<Item = String>) {
 }
 
 /// A field of the newest job.
-fn job(node: &Node, field: &str) -> String {
+pub fn job(node: &Node, field: &str) -> String {
     node.conn()
         .ok("CLUSTER GETSLOTMIGRATIONS")
         .items()
@@ -32,7 +32,7 @@ fn job(node: &Node, field: &str) -> String {
 }
 
 #[track_caller]
-fn await_state(node: &Node, state: &str) {
+pub fn await_state(node: &Node, state: &str) {
     wait_until(&format!("a migration is in the state {state}"), || {
         let now = job(node, "state");
         assert!(now != "failed" || state == "failed", "{}", job(node, "message"));
@@ -41,29 +41,29 @@ fn await_state(node: &Node, state: &str) {
 }
 
 #[track_caller]
-fn await_failure(node: &Node, message: &str) {
+pub fn await_failure(node: &Node, message: &str) {
     await_state(node, "failed");
     assert!(job(node, "message").contains(message), "{}", job(node, "message"));
 }
 
-fn begin(cluster: &Cluster, from: usize) {
+pub fn begin(cluster: &Cluster, from: usize) {
     cluster.nodes[from].conn().ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOTS} NODE {}", cluster.ids[1 - from]));
 }
 
 /// Brings a migration from the first node to the second up to its pause.
 #[track_caller]
-fn begin_and_hold(cluster: &Cluster) {
+pub fn begin_and_hold(cluster: &Cluster) {
     cluster.nodes[0].conn().ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
     begin(cluster, 0);
     await_state(&cluster.nodes[0], "waiting-to-pause");
 }
 
 /// Hidden ones included.
-fn tagged_keys(node: &Node) -> i64 {
+pub fn tagged_keys(node: &Node) -> i64 {
     node.conn().ok(&format!("CLUSTER COUNTKEYSINSLOT {}", slot_of(b"b"))).int()
 }
 
-fn restart(node: &mut Node) {
+pub fn restart(node: &mut Node) {
     node.restart();
     wait_until("a node has loaded its files", || info_number(&mut node.conn(), "loading") == 0);
 }

@@ -3,13 +3,14 @@
 //! Invariants
 //! - an export that has granted the hand-over ends only when the slots have another owner, or after it has claimed them anew
 //! - an import claims only on a grant that is fresh; one that fails removes its keys before it ends
+//! - an import asks for the slots only when its append-only file has all their keys on disk
 
 use std::collections::VecDeque;
 
 use tracing::{info, warn};
 
 use super::status::ranges_text;
-use crate::cluster::node_timeout_ms;
+use crate::cluster::{Drain, Interruption, node_timeout_ms};
 use crate::config::Config;
 use crate::resp::write_command;
 use crate::slots::{SlotSet, Topology};
@@ -18,8 +19,7 @@ pub const FLUSHED: &str = "Data was flushed";
 pub const OUT_OF_MEMORY: &str = "Ran out of memory (OOM) during slot import";
 
 const ACK_INTERVAL_MS: u64 = 1000;
-/// How long the target waits for its replicas to have the snapshot, and the last writes. A slow replica does not prevent the hand-over.
-const SNAPSHOT_REPLICATION_MS: u64 = 5000;
+/// How long the target waits for its replicas to have the last writes, while the source is paused.
 const FINAL_REPLICATION_MS: u64 = 200;
 /// The most that one tick counts towards giving up a grant: a process that was suspended has not listened to the bus.
 const MAX_TICK_MS: u64 = 200;
@@ -122,6 +122,9 @@ pub enum Input<'a> {
     Tick {
         cluster_is_down: bool,
     },
+    /// A planned failover or the shutdown of this node has begun.
+    SteppingDown,
+    Interrupted(&'a Interruption),
     Fail(String),
     Cancel,
 }
@@ -134,9 +137,10 @@ pub enum Step {
     Accept,
     /// Remove the keys of those of the slots that this node does not own; then [`Input::Done`].
     Purge,
-    /// Wait until replicas and disk have everything; then [`Input::Done`].
+    /// Wait until the append-only file and the online replicas have everything; then [`Input::Done`].
     Replicate {
-        timeout_ms: u64,
+        /// When the replicas are no longer waited for. The disk always is.
+        timeout_ms: Option<u64>,
     },
     /// Take the slots under a new epoch.
     Claim,
@@ -159,7 +163,7 @@ impl Timeouts {
     }
 
     /// How long after its request the target honours a grant.
-    fn grant_ms(self) -> u64 {
+    pub(in crate::cluster) fn grant_ms(self) -> u64 {
         self.pause_ms.min(self.node_ms)
     }
 }
@@ -252,6 +256,16 @@ impl Job {
         self.can_fail() && self.phase != Phase::AwaitingGrant
     }
 
+    /// Whether a planned failover of this node has to wait for the job.
+    pub fn delays(&self, drain: Drain) -> bool {
+        match drain {
+            Drain::HandOvers => {
+                matches!(self.phase, Phase::Granted { .. } | Phase::Reclaiming | Phase::AwaitingGrant | Phase::Claiming)
+            }
+            Drain::Removals => !self.has_ended(),
+        }
+    }
+
     fn can_fail(&self) -> bool {
         self.needs_link() && !matches!(self.phase, Phase::Granted { .. } | Phase::Claiming)
     }
@@ -269,6 +283,11 @@ impl Job {
             Input::Done => self.advance(now_ms),
             Input::Topology(topology) => self.check_owners(topology),
             Input::Tick { cluster_is_down } => self.tick(cluster_is_down, now_ms),
+            Input::SteppingDown if self.can_be_cancelled() => {
+                self.fail("A failover or a shutdown of this node has begun")
+            }
+            Input::SteppingDown => {}
+            Input::Interrupted(interruption) => self.interrupt(interruption),
             Input::Fail(message) => self.fail(&message),
             Input::Cancel if self.can_be_cancelled() => self.end(End::Cancelled, ""),
             Input::Cancel => {}
@@ -292,16 +311,28 @@ impl Job {
         }
     }
 
+    fn interrupt(&mut self, interruption: &Interruption) {
+        match interruption {
+            Interruption::Election(node) if *node == self.source || *node == self.target => {
+                self.fail(&format!("A failover of node {node} has begun"));
+            }
+            Interruption::Restart(node) if *node == self.source && self.phase == Phase::AwaitingGrant => {
+                self.fail("The source has restarted");
+            }
+            Interruption::Election(_) | Interruption::Restart(_) => {}
+        }
+    }
+
     fn hear(&mut self, word: Word, now_ms: u64) {
         match (self.phase, word) {
             (Phase::AwaitingAck, Word::Ack) => self.phase = Phase::Receiving,
             (_, Word::Ack | Word::Capa) => {}
             (Phase::Receiving, Word::SnapshotEof) => {
-                self.enter(Phase::ReplicatingSnapshot, Step::Replicate { timeout_ms: SNAPSHOT_REPLICATION_MS });
+                self.enter(Phase::ReplicatingSnapshot, Step::Replicate { timeout_ms: None });
             }
             (Phase::Streaming, Word::RequestPause) => self.phase = Phase::WaitingToPause,
             (Phase::AwaitingPause, Word::Paused) => {
-                self.enter(Phase::ReplicatingRest, Step::Replicate { timeout_ms: FINAL_REPLICATION_MS });
+                self.enter(Phase::ReplicatingRest, Step::Replicate { timeout_ms: Some(FINAL_REPLICATION_MS) });
             }
             (Phase::Paused, Word::RequestFailover) => {
                 let patience_ms = self.timeouts.grant_ms().saturating_add(self.timeouts.node_ms.saturating_mul(3) / 2);
@@ -370,6 +401,11 @@ impl Job {
             Phase::Granted { patience_ms } => *patience_ms = patience_ms.saturating_sub(passed_ms),
             _ if since(self.heard_ms) > self.timeouts.silence_ms => {
                 self.fail("Timed out after too long with no interaction")
+            }
+            Phase::ReplicatingSnapshot | Phase::ReplicatingRest
+                if since(self.updated_ms) > self.timeouts.silence_ms =>
+            {
+                self.fail("Timed out before the append-only file and the replicas had the keys");
             }
             _ if self.paused_ms.is_some_and(|at_ms| since(at_ms) > self.timeouts.pause_ms) => {
                 self.fail("Timed out before streaming completed");

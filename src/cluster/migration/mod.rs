@@ -6,9 +6,9 @@
 //! source                                      target
 //! ESTABLISH                               ->  hides the slots, removes leftover keys, answers OK
 //! keys as commands, and writes to them    ->  runs them; they reach its replicas and its append-only file
-//! SNAPSHOT-EOF                            ->  waits for its replicas
+//! SNAPSHOT-EOF                            ->  waits for its replicas and syncs its append-only file
 //! pauses writes                           <-  REQUEST-PAUSE
-//! the last writes, PAUSED                 ->  waits for its replicas, and under `appendfsync always` for its disk
+//! the last writes, PAUSED                 ->  the same, but the replicas get only a moment
 //!                                         <-  REQUEST-FAILOVER
 //! FAILOVER-GRANTED                        ->  claims the slots under a new epoch
 //! answers MOVED, resumes, drops the keys  <-  (cluster bus)
@@ -22,6 +22,7 @@
 //! - Until the grant the source has all data and serves it. A lost link, silence for `repl-timeout`, a flush, a failover of either side, a command that
 //!   fails on the target (for lack of memory, say), or more unsent writes than `client-output-buffer-limit replica` allows fail the job. The target
 //!   then removes what it has received. So does a replica of it that is promoted, and a target that restarts from its append-only file ([`Inherited`]).
+//! - A planned failover of either side that begins during the hand-over waits for its outcome ([`Job::delays`]).
 //! - The pause holds all writes of the source, normally for milliseconds, and until the grant for `cluster-manual-failover-timeout` at most.
 //! - After the grant the source cannot tell whether the target has claimed, so it stays paused, whatever becomes of the link. The target honours a grant
 //!   only for a short time. If that time and one and a half node timeouts pass in a working cluster without news, no claim has reached the majority. The

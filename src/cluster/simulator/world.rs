@@ -13,7 +13,7 @@ use crate::cluster::ranges::Ranges;
 use crate::cluster::{Action, Cluster, Event, LinkId, Loss, ReplicationState, Request, Viewer};
 use crate::config::Config;
 use crate::resp::{OwnedArgs, Proto, written};
-use crate::slots::SLOTS;
+use crate::slots::{SLOTS, SlotSet};
 use crate::types::dice::Dice;
 
 const UNIX_START_MS: u64 = 1_700_000_000_000;
@@ -31,6 +31,8 @@ pub struct Host {
     pub offset: u64,
     pub are_writes_paused: bool,
     pub may_leave: bool,
+    /// The slots whose keys the machine has ordered removed.
+    pub dropped: Vec<SlotSet>,
     /// Its clock: milliseconds in a true second, and how far it is ahead.
     rate: u64,
     skew_ms: u64,
@@ -75,6 +77,10 @@ pub struct World {
     pub max_save_ms: usize,
     /// Off where no later file is read: at 1000 nodes, making their text takes most of the time.
     pub writes_files: bool,
+    /// The caller runs slot migrations, and so reports [`Event::Drained`].
+    pub has_migrations: bool,
+    /// How many slots [`World::populate`] assigns. Histories with few are quicker.
+    pub slots: u16,
     pub now_ms: u64,
     pub dice: Dice,
     pub traffic: super::Traffic,
@@ -108,6 +114,8 @@ impl World {
             loss_percent: 0,
             max_save_ms: 5,
             writes_files: true,
+            has_migrations: false,
+            slots: SLOTS,
             now_ms: 0,
             dice: Dice::new(seed),
             traffic: super::Traffic::default(),
@@ -132,7 +140,7 @@ impl World {
         let mut lines = Vec::new();
         for id in &ids {
             let host = self.add_host();
-            let (shard, first_slot) = (host % shards, |shard| shard * usize::from(SLOTS) / shards);
+            let (shard, first_slot) = (host % shards, |shard| shard * usize::from(self.slots) / shards);
             let role = if host < shards {
                 format!("master - 0 0 {} connected {}-{}\n", shard + 1, first_slot(shard), first_slot(shard + 1) - 1)
             } else {
@@ -388,6 +396,9 @@ impl World {
             self.check_claim(index);
         }
         actions.into_iter().for_each(|action| self.act(index, action));
+        if !self.has_migrations && self.hosts[index].machine.as_ref().is_some_and(|it| it.wanted_drain().is_some()) {
+            self.tell(index, Event::Drained);
+        }
     }
 
     fn act(&mut self, host: usize, action: Action) {
@@ -410,7 +421,8 @@ impl World {
             }
             Action::ResumeWrites => self.hosts[host].are_writes_paused = false,
             Action::MayLeave => self.hosts[host].may_leave = true,
-            Action::DropSlots(_) | Action::Deliver(_) => {}
+            Action::DropSlots(slots) => self.hosts[host].dropped.push(slots),
+            Action::Deliver(_) => {}
         }
     }
 

@@ -186,6 +186,7 @@ impl<'a> Reader<'a> {
             extension::CLIENT_TLS_PORT => profile.client_tls_port = self.u16()?,
             extension::ZONE => profile.zone = clean_name(text),
             extension::CORES if self.is_compact => profile.cores = self.cores()?,
+            extension::VOLATILE if self.is_compact => profile.is_volatile = true,
             extension::OPEN_SLOTS if self.is_compact => heartbeat.open_slots = Some(self.open_slots()?),
             _ => {}
         }

@@ -196,6 +196,9 @@ impl Frame {
                 }
             });
         }
+        if heartbeat.profile.is_volatile {
+            self.extension(extension::VOLATILE, |_| {});
+        }
         if let Some(open) = &heartbeat.open_slots {
             self.extension(extension::OPEN_SLOTS, |out| {
                 out.put_u16(open.len() as u16);

@@ -79,6 +79,7 @@ mod extension {
     /// From here on in the compact form only.
     pub const CORES: u16 = 0x100;
     pub const OPEN_SLOTS: u16 = 0x101;
+    pub const VOLATILE: u16 = 0x102;
 }
 
 /// The types of messages.

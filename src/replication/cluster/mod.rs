@@ -74,6 +74,9 @@ pub struct ClusterSide {
     bus_held_since_ms: Option<u64>,
     /// The limit of the present hold, or of the next.
     hold_ms: u64,
+    /// Imported slots were claimed in this hold. The cores wait for the disk too: after a restart without the claim, the
+    /// node would remove the keys that clients had written.
+    is_claiming: bool,
     /// One for each client at most.
     replies: Vec<HeldReply>,
     /// See [`ClusterControl::AwaitTopology`]. At most one for each client.
@@ -125,6 +128,7 @@ impl ClusterSide {
             held: Vec::new(),
             bus_held_since_ms: None,
             hold_ms: MAX_HOLD_MS,
+            is_claiming: false,
             replies: Vec::new(),
             awaiting_topology: Vec::new(),
         };
@@ -229,9 +233,16 @@ impl ClusterSide {
         (self.loading.is_none() && self.unconfirmed == 0 && !self.has_new_topology).then_some(&self.topology)
     }
 
+    fn claim(&mut self, slots: &SlotSet, node_timeout_ms: u64) {
+        self.tell(Event::ClaimSlots(slots));
+        self.note_changes();
+        // The source drops the keys when it hears of the claim, so that waits longer for the disk.
+        (self.hold_ms, self.is_claiming) = (self.hold_ms.max(node_timeout_ms / 4), true);
+    }
+
     /// Takes the next step in bringing the cores up to date.
     fn update_cores(&mut self, io: &mut ShardIo) {
-        if self.unconfirmed > 0 {
+        if self.unconfirmed > 0 || (self.is_claiming && self.file.is_behind()) {
             return;
         }
         if mem::take(&mut self.has_new_topology) {
@@ -272,7 +283,7 @@ impl ClusterSide {
         let holds_bus = is_behind && now_ms < since_ms + self.hold_ms;
         self.bus_held_since_ms = holds_bus.then_some(since_ms);
         if !holds_bus {
-            self.hold_ms = MAX_HOLD_MS;
+            (self.hold_ms, self.is_claiming) = (MAX_HOLD_MS, false);
         }
         let is_due = |action: &mut Action| match action {
             Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } => !holds_bus,

@@ -100,7 +100,7 @@ impl Replication {
         let is_done = match &mut self.files.log {
             Some(log) => {
                 let policy = match self.config.appendfsync {
-                    _ if ends => AppendFsync::Always,
+                    _ if ends || self.migrations.awaits_disk() => AppendFsync::Always,
                     AppendFsync::Everysec if saves && self.config.no_appendfsync_on_rewrite => AppendFsync::No,
                     policy => policy,
                 };

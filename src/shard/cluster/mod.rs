@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 pub(super) use checks::ScriptSlots;
 pub use pubsub::{BusDeliveries, BusMessages};
-pub use removal::{drop_slots, flush_slot};
+pub use removal::{await_removal, drop_slots, flush_slot};
 
 use super::{Shard, ShardIo};
 use crate::commands::Error;

@@ -6,8 +6,8 @@
 //! - the background removal rests while clients are paused, and holds no lock then
 //! - if a slot takes writes again before it is empty, the lock is kept until it is: no later write is removed
 //!
-//! A replica that takes over before the removal has ended keeps the remaining keys until CLUSTER FLUSHSLOT. It cannot tell them from those of a slot that
-//! a Redis primary was importing, of which it may have the only copy.
+//! A replica that takes over before the removal has ended continues it (`cluster/ownership.rs`). It could not tell the
+//! remaining keys from newly imported ones, so a slot is opened for import only after its removal.
 
 use std::rc::Rc;
 
@@ -75,6 +75,14 @@ pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
     };
     for answer in (0..core.with(|shard, _| shard.shards())).map(ask).collect::<Vec<_>>() {
         answer.await;
+    }
+}
+
+/// Returns when no removal of that slot is under way. The caller holds no locks.
+pub async fn await_removal(call: &Call, slot: u16) {
+    let is_pending = move |shard: &mut Shard, _: &mut ShardIo| shard.cluster.removal.pending.contains(slot);
+    if call.on(call.slots().core_of(slot), is_pending).await == Some(true) {
+        drop_slots(&call.core, SlotSet::default()).await;
     }
 }
 

@@ -15,7 +15,7 @@ use crate::observe::cluster_view::{ClusterView, CoreNode};
 use crate::resp::{Args, Out};
 use crate::session::Routing;
 use crate::shard::Shard;
-use crate::shard::cluster::{NOT_ENABLED, drop_slots, flush_slot};
+use crate::shard::cluster::{NOT_ENABLED, await_removal, drop_slots, flush_slot};
 use crate::shard::control::{ClusterCommand, ClusterControl, Control};
 use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
 use crate::shard::role::Role;
@@ -50,6 +50,13 @@ pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, 
         return Err(NOT_ENABLED);
     }
     let viewer = viewer(call).await;
+    if name == "setslot"
+        && call.args().is(3, "importing")
+        && !(call.applied || call.locked)
+        && let Ok(slot) = parse_slot(&call.args())
+    {
+        await_removal(call, slot).await;
+    }
     let depends_on_keys =
         matches!(name, "flushslots" | "replicate" | "reset") || name == "setslot" && call.args().is(3, "node");
     // No key may be written between looking for keys and the new topology: it would be stranded here.

@@ -5,6 +5,7 @@
 //!
 //! Invariants
 //! - jobs see a topology only when all cores go by it, so paused writers are released into MOVED
+//! - jobs learn of a failover before they take their next step, and a failover pauses writes only after that
 //! - slots do not change their core during an import
 
 mod commands;
@@ -20,6 +21,7 @@ use tracing::warn;
 
 use crate::base::clock;
 use crate::cluster::migration::{FLUSHED, Inherited, Input, Job, Timeouts};
+use crate::cluster::{self, Drain};
 use crate::journal::log::LogBatch;
 use crate::net::Links;
 use crate::replication::Replication;
@@ -35,6 +37,16 @@ use task::{Side, Task};
 const RESOLVED: u32 = 24;
 /// Stands for a task in the removal of inherited imports.
 const INHERITED: u64 = 0;
+/// Stands for a task in the wait of a planned failover for all removals.
+const DRAIN: u64 = u64::MAX;
+
+/// Whether the cores have finished their removals, as far as a planned failover has asked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Removals {
+    Unknown,
+    Asked,
+    Finished,
+}
 
 /// Something that all cores turn on or off at a barrier.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,6 +74,7 @@ pub struct Migrations {
     pub(super) inherited: Inherited,
     /// The slots of inherited imports whose keys are being removed.
     purging: Option<SlotSet>,
+    removals: Removals,
     /// What the cores hide, and whether that has to be looked at.
     hidden: SlotSet,
     hidden_is_outdated: bool,
@@ -88,6 +101,7 @@ impl Default for Migrations {
             pause: Switch::Off,
             inherited: Inherited::default(),
             purging: None,
+            removals: Removals::Unknown,
             hidden: SlotSet::default(),
             hidden_is_outdated: false,
             done: Vec::new(),
@@ -109,6 +123,11 @@ impl Migrations {
 
     pub fn is_importing(&self) -> bool {
         self.tasks.iter().any(|task| task.job.hides_keys())
+    }
+
+    /// Whether the append-only file is to be synced at once, whatever `appendfsync` says.
+    pub fn awaits_disk(&self) -> bool {
+        self.tasks.iter().any(Task::awaits_copies)
     }
 
     /// What waits to be sent. Evicting keys for it would only add to it.
@@ -147,6 +166,7 @@ impl Replication {
                 answer.send(io, reply);
             }
             Report::Purged { task: INHERITED } => (migrations.purging, migrations.hidden_is_outdated) = (None, true),
+            Report::Purged { task: DRAIN } => migrations.removals = Removals::Finished,
             Report::Purged { task } => migrations.on_done(io, task),
             Report::Read { task, part } => {
                 if let Some(Side::Export(export)) = migrations.side(task) {
@@ -218,6 +238,7 @@ impl Replication {
             self.migrations.hidden_is_outdated = true;
         }
         self.follow_topology();
+        self.follow_failovers();
         self.purge_inherited(io);
         // Before any imported key arrives.
         self.hide_importing(io);
@@ -233,6 +254,45 @@ impl Replication {
         self.hide_importing(io);
         self.turn(io, |all| &mut all.pause, hold, BarrierWork::HoldWrites { why: Hold::Migration, hold });
         self.turn(io, |all| &mut all.journal, logs, BarrierWork::LogForExport(logs));
+        self.drain_for_failover(io);
+    }
+
+    /// Aborts the jobs that a failover or a shutdown makes unsafe.
+    fn follow_failovers(&mut self) {
+        let Some(cluster) = &mut self.cluster else { return };
+        let interruptions = cluster.machine.take_interruptions();
+        if self.migrations.tasks.is_empty() {
+            return;
+        }
+        let (now_ms, tasks) = (self.migrations.now_ms(), &mut self.migrations.tasks);
+        for interruption in interruptions {
+            tasks.iter_mut().for_each(|task| task.job.handle(Input::Interrupted(&interruption), now_ms));
+        }
+        if cluster.machine.is_failing_over() || self.ending.is_some() {
+            tasks.iter_mut().for_each(|task| task.job.handle(Input::SteppingDown, now_ms));
+        }
+    }
+
+    /// Lets a planned failover continue once the migrations and removals that it waits for have ended.
+    fn drain_for_failover(&mut self, io: &mut ShardIo) {
+        let drain = self.cluster.as_ref().and_then(|cluster| cluster.machine.wanted_drain());
+        let is_delayed = |drain: &Drain| self.migrations.tasks.iter().any(|task| task.job.delays(*drain));
+        let drain = drain.filter(|drain| !is_delayed(drain) && self.jobs_are_current());
+        match (drain, self.migrations.removals) {
+            (None, Removals::Finished) => self.migrations.removals = Removals::Unknown,
+            (None, _) | (Some(Drain::Removals), Removals::Asked) => {}
+            (Some(Drain::Removals), Removals::Unknown) => {
+                self.migrations.removals = Removals::Asked;
+                // It ends after all earlier removals.
+                self.purge(io, DRAIN, std::iter::empty());
+            }
+            (Some(Drain::HandOvers), _) | (Some(Drain::Removals), Removals::Finished) => {
+                if let Some(cluster) = &mut self.cluster {
+                    cluster.tell(cluster::Event::Drained);
+                    io.tick_again();
+                }
+            }
+        }
     }
 
     /// Shows the jobs a topology that has changed. Returns whether they know the machine's present one.

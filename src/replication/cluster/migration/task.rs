@@ -22,6 +22,8 @@ pub struct Task {
     pub side: Side,
     /// The phase for which work is under way, and how many pieces of it.
     awaited: Option<(Phase, usize)>,
+    /// The pieces that are waits for the replicas and the disk.
+    waits: Vec<u64>,
 }
 
 pub enum Side {
@@ -46,7 +48,11 @@ pub struct Import {
 
 impl Task {
     pub fn new(id: u64, job: Job, link: Link, side: Side) -> Task {
-        Task { id, job, link, side, awaited: None }
+        Task { id, job, link, side, awaited: None, waits: Vec::new() }
+    }
+
+    pub fn awaits_copies(&self) -> bool {
+        !self.waits.is_empty()
     }
 
     pub fn pauses_writes(&self) -> bool {
@@ -61,7 +67,7 @@ impl Task {
 impl Replication {
     pub(super) fn drive_task(&mut self, io: &mut ShardIo, task: &mut Task) {
         let now_ms = self.migrations.now_ms();
-        self.finish_awaited(task, now_ms);
+        self.finish_awaited(io, task, now_ms);
         self.take_steps(io, task);
         task.link.flush(&mut self.migrations.links, io);
         if task.job.needs_link()
@@ -83,14 +89,20 @@ impl Replication {
     }
 
     /// Whether the jobs have seen the effect of everything that the cluster's machine was told.
-    fn jobs_are_current(&self) -> bool {
+    pub(super) fn jobs_are_current(&self) -> bool {
         let settled = self.cluster.as_ref().and_then(|cluster| cluster.settled_topology());
         settled.is_some_and(|topology| std::sync::Arc::ptr_eq(topology, &self.migrations.topology))
     }
 
-    fn finish_awaited(&mut self, task: &mut Task, now_ms: u64) {
+    fn finish_awaited(&mut self, io: &mut ShardIo, task: &mut Task, now_ms: u64) {
         let Some((phase, pieces)) = &mut task.awaited else { return };
         *pieces -= self.migrations.done.extract_if(.., |done| *done == task.id).count();
+        task.waits.retain(|wait| self.is_waiting(*wait));
+        if *phase != task.job.phase() {
+            // The job has failed, perhaps because these do not end.
+            *pieces -= task.waits.len();
+            task.waits.drain(..).for_each(|wait| self.wait_over(io, wait));
+        }
         let Some(file) = self.cluster.as_ref().map(|cluster| &cluster.file) else { return };
         let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.is_behind();
         if *pieces == 0 && !awaits_disk && self.jobs_are_current() {
@@ -126,14 +138,12 @@ impl Replication {
                         cluster.file.mark_stale();
                         io.tick_again();
                     }
-                    task.awaited = Some((phase, self.await_copies(io, task.id, timeout_ms)))
+                    task.waits = self.await_copies(io, task.id, timeout_ms);
+                    task.awaited = Some((phase, task.waits.len()));
                 }
                 Step::Claim => {
                     if let Some(cluster) = &mut self.cluster {
-                        cluster.tell(cluster::Event::ClaimSlots(&task.job.slots));
-                        cluster.note_changes();
-                        // The source drops the keys when it hears of the claim, so that waits longer for the disk.
-                        cluster.hold_ms = cluster.hold_ms.max(cluster::node_timeout_ms(&self.config) / 4);
+                        cluster.claim(&task.job.slots, cluster::node_timeout_ms(&self.config));
                     }
                     task.awaited = Some((phase, 0));
                     io.tick_again();
@@ -142,15 +152,16 @@ impl Replication {
         }
     }
 
-    /// Waits for the replicas and, if clients do, for the disk. Returns the number of waits.
-    fn await_copies(&mut self, io: &mut ShardIo, task: u64, timeout_ms: u64) -> usize {
+    /// Begins to wait for the replicas and for the append-only file. Returns the numbers of the waits.
+    fn await_copies(&mut self, io: &mut ShardIo, task: u64, timeout_ms: Option<u64>) -> Vec<u64> {
         let target = WaitFor::Number(self.shared.sequencer.next());
-        self.wait_for(io, None, Durability::Memory, target, timeout_ms, Waiting::Migration(task));
-        if !self.config.syncs_always() {
-            return 1;
+        let timeout_ms = timeout_ms.unwrap_or(0);
+        let mut waits = vec![self.wait_for(io, None, Durability::Memory, target, timeout_ms, Waiting::Migration(task))];
+        if self.config.appendonly {
+            let on_disk = Durability::Disk { local: true };
+            waits.push(self.wait_for(io, Some(0), on_disk, target, 0, Waiting::Migration(task)));
         }
-        self.wait_for(io, Some(0), Durability::Disk { local: true }, target, 0, Waiting::Migration(task));
-        2
+        waits
     }
 
     fn send_export(&mut self, io: &mut ShardIo, task: &mut Task, now_ms: u64) -> Result<(), String> {
