@@ -103,6 +103,15 @@ impl LinkState {
     }
 }
 
+/// Why a replica keeps its data instead of copying its primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SyncRefusal {
+    /// The primary has restarted without its data. A failover should replace it.
+    EmptyPrimary,
+    /// That primary has taken writes for so long that an operator has to choose between the two data sets.
+    Diverged,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct LinkStatus {
     pub host: String,
@@ -110,6 +119,7 @@ pub struct LinkStatus {
     pub state: LinkState,
     /// Why the primary could not be followed any further, until a full synchronisation has got past that.
     pub refused: Option<String>,
+    pub sync_refusal: Option<SyncRefusal>,
     /// Seconds since anything came from it; -1 while there is no link.
     pub last_io_s: i64,
     /// While a snapshot comes: its size (-1 if not known), what has come, and the seconds since the last of it.

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::info::ReplicationInfo;
-use crate::observe::replication::{LinkState, LinkStatus, LoadingStatus, ReplicaState, Status};
+use crate::observe::replication::{LinkState, LinkStatus, LoadingStatus, ReplicaState, Status, SyncRefusal};
 
 /// Of a node that never had another.
 const NO_ID: &str = "0000000000000000000000000000000000000000";
@@ -53,6 +53,9 @@ pub fn section(text: &mut String, replication: &ReplicationInfo) {
     );
 }
 
+const EMPTY_PRIMARY_ADVICE: &str = "the primary restarted without its data; promote this replica to keep its keys, or \
+                                    repeat REPLICAOF or CLUSTER REPLICATE to discard them";
+
 fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status, link: &LinkStatus) {
     let is_up = link.state == LinkState::Connected;
     // Without a link the node stands where the last one has left it.
@@ -80,7 +83,11 @@ fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status,
     if !is_up {
         lines!(text, "master_link_down_since_seconds": link.down_since_s;);
     }
-    if let Some(reason) = &link.refused {
+    if link.sync_refusal == Some(SyncRefusal::EmptyPrimary) {
+        // Basalt's Sentinels fail over when they read this.
+        lines!(text, "master_sync_refused": "empty-primary";);
+    }
+    if let Some(reason) = link.refused.as_deref().or(link.sync_refusal.map(|_| EMPTY_PRIMARY_ADVICE)) {
         // Not of Redis, which goes on with other data.
         lines!(text, "master_link_refused": reason;);
     }

@@ -12,3 +12,6 @@ mod registry;
 mod tests;
 
 pub use registry::{Change, Counts, Kind, Registry, Topic};
+
+/// The channel to which Sentinels subscribe on every node that they watch.
+pub const SENTINEL_CHANNEL: &str = "__sentinel__:hello";

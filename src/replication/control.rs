@@ -59,8 +59,14 @@ impl Replication {
                 };
                 answer.send(io, result);
             }
-            Control::BeginRoleChange { target, answer } => self.begin_change(io, target, answer),
+            Control::BeginRoleChange { target, answer } => {
+                if self.cluster.is_none() && self.target() == target.as_ref() {
+                    self.obey_choice_of_primary();
+                }
+                self.begin_change(io, target, answer);
+            }
             Control::TakeRole { target, number, answer } => {
+                self.obey_choice_of_primary();
                 self.change_role(io, target, number);
                 answer.send(io, ());
             }
@@ -92,6 +98,7 @@ impl Replication {
             Control::Applied => self.on_applied_alone(io),
             Control::ApplyFailed { command, error } => self.on_applied_error(&command, &error),
             Control::SnapshotFailed { id, error } => self.on_snapshot_failed(io, id, error),
+            Control::SentinelsFound(are_there) => self.on_watchers_found(are_there),
             Control::KeysCounted { id, keys } => self.sync_counted(io, id, keys),
             Control::ParcelLoaded { id, bytes, result } => {
                 if !self.on_restored(io, id, bytes, &result) {

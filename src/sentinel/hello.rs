@@ -4,7 +4,7 @@
 
 use super::address::{Address, is_host};
 
-pub const CHANNEL: &str = "__sentinel__:hello";
+pub const CHANNEL: &str = crate::pubsub::SENTINEL_CHANNEL;
 
 /// The highest epoch that is believed: beyond every count, and with room for as many again.
 const MAX_EPOCH: u64 = 1 << 62;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use tracing::{info, warn};
 
@@ -28,6 +29,12 @@ pub struct Found {
 impl Found {
     pub fn has_data(&self) -> bool {
         !self.parts.is_empty()
+    }
+
+    /// The time since the newest of the files was written.
+    pub(super) fn age(&self) -> Option<Duration> {
+        let written = self.parts.iter().filter_map(|part| part.path.metadata().ok()?.modified().ok()).max()?;
+        Some(written.elapsed().unwrap_or_default())
     }
 }
 

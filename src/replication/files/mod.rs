@@ -297,7 +297,7 @@ impl Replication {
 
     /// Ten times a second.
     pub fn tend_files(&mut self, io: &mut ShardIo) {
-        if self.is_loading() && self.ending.as_ref().is_some_and(|ending| ending.saves) {
+        if self.lacks_data() && self.ending.as_ref().is_some_and(|ending| ending.saves) {
             // A full synchronisation began while the final snapshot waited for its turn.
             self.saved_last(io, &Ok(()));
         }
@@ -305,7 +305,7 @@ impl Replication {
         if let Some(restore) = &mut self.files.restore {
             restore.log_progress();
         }
-        if self.ending.is_none() && self.may_save() {
+        if self.ending.is_none() && self.may_save() && !self.lacks_data() {
             self.schedule_saves();
         }
         self.save_what_waits(io);
@@ -345,6 +345,11 @@ impl Replication {
         self.is_restoring() || self.replica.is_loading()
     }
 
+    /// Whether a load is under way or has failed. Only a command may then replace the files, which hold more.
+    fn lacks_data(&self) -> bool {
+        self.is_loading() || self.replica.has_dropped_data()
+    }
+
     // The end of the process
 
     pub(super) fn has_log(&self) -> bool {
@@ -353,7 +358,7 @@ impl Replication {
 
     /// Schedules the final snapshot, which the next [`Self::save_what_waits`] begins.
     pub(super) fn save_at_end(&mut self, io: &mut ShardIo) {
-        if self.is_loading() {
+        if self.lacks_data() {
             return self.flush_at_end(io); // there is nothing new
         }
         if self.files.saving.is_some() {

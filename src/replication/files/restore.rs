@@ -113,6 +113,9 @@ impl Replication {
     pub(in crate::replication) fn begin_with(&mut self, io: &mut ShardIo, mut found: Found) {
         self.files.folder.clone_from(&self.config.dir);
         if found.has_data() {
+            if let Some(age) = found.age() {
+                self.replica.note_age_of_files(age);
+            }
             // Changes of role wait until the node has its data.
             self.changes = Some(VecDeque::new());
             return self.restore(io, found, None);

@@ -4,7 +4,7 @@
 //! - one socket at a time; events of an earlier one are ignored
 //! - nothing is received while what was received last cannot be dealt with: the primary's sends are what waits then
 //! - every byte of the stream that is handed to shards goes to the own backlog in the same tick
-//! - a link has ended only when everything that it has brought is applied, and what was loaded of a snapshot is dropped
+//! - a link has ended only when everything that it has brought is applied, and a snapshot is either installed or dropped
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use tracing::error;
 
 use super::apply::{Applier, Ready, Stop};
+use super::guard::Guard;
 use super::link::{Action, Event, Link, Settings};
 use super::standing::Standing;
 use super::stream::Stream;
@@ -20,7 +21,7 @@ use crate::base::clock;
 use crate::commands::identity::REPLICA_VERSION;
 use crate::config::{Config, PrimaryAddress, PropagationErrors};
 use crate::net::{Links, Target};
-use crate::observe::replication::{LinkState, LinkStatus, Status};
+use crate::observe::replication::{LinkState, LinkStatus, Status, SyncRefusal};
 use crate::replication::Replication;
 use crate::replication::control::Then;
 use crate::replication::primary::Event as PrimaryEvent;
@@ -62,6 +63,9 @@ pub struct ReplicaSide {
     /// Snapshots that were given up and that shards are still to drop.
     pub(super) aborting: usize,
     pub(super) standing: Standing,
+    pub(super) guard: Guard,
+    /// A shard has yet to report whether Sentinels are connected.
+    pub(super) looks_for_sentinels: bool,
     /// There are units of the stream that shards are too busy for.
     behind: bool,
     /// Nothing is taken from the stream, until each [`Replication::hold_stream`] has had its [`Replication::release_stream`].
@@ -95,6 +99,8 @@ impl ReplicaSide {
             next_sync: 0,
             aborting: 0,
             standing: Standing::default(),
+            guard: Guard::default(),
+            looks_for_sentinels: false,
             behind: false,
             holds: 0,
             when_still: Vec::new(),
@@ -127,9 +133,25 @@ impl ReplicaSide {
         self.behind
     }
 
-    /// Whether a snapshot of the primary is under way.
+    /// Whether a snapshot of the primary is under way, or has to be fetched again after a failed load.
     pub fn is_synchronising(&self) -> bool {
-        self.sync.is_some()
+        self.sync.is_some() || self.has_dropped_data()
+    }
+
+    /// Whether the data were dropped for a snapshot that has not been installed. The node's files then hold more
+    /// than its memory.
+    pub fn has_dropped_data(&self) -> bool {
+        matches!(self.standing, Standing::Dropped)
+    }
+
+    /// The node starts from files that were last written `age` ago.
+    pub fn note_age_of_files(&mut self, age: Duration) {
+        self.guard.restored(age.as_millis() as u64, self.now_ms());
+    }
+
+    /// Why the replica does not copy its primary.
+    pub fn sync_refusal(&self) -> Option<SyncRefusal> {
+        self.guard.refusal(self.now_ms())
     }
 
     /// Whether that snapshot is being loaded, and the data set cannot be used meanwhile.
@@ -144,11 +166,15 @@ impl ReplicaSide {
         Some((self.applier.applied(), self.now_ms().saturating_sub(heard_ms)))
     }
 
-    fn now_ms(&self) -> u64 {
+    pub(super) fn note_in_sync(&mut self) {
+        self.guard.in_sync(self.now_ms());
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 
-    fn is_streaming(&self) -> bool {
+    pub fn is_streaming(&self) -> bool {
         self.link.as_ref().is_some_and(Link::is_streaming)
     }
 }
@@ -180,23 +206,23 @@ impl Replication {
         link.failover = self.fails_over();
         self.replica.target = Some(target);
         self.replica.link = Some(link);
+        self.replica.guard.follow(now_ms);
+        // A former primary has moved on since it last applied a stream.
+        self.stand_at(self.primary.machine.stream().offset(), self.replica.stream.database());
         self.resume_from_here();
         self.tell_link(io, Event::Tick { applied: 0 });
     }
 
-    /// Ends the link to the primary, if there is one. `then` runs when everything that it has brought is applied.
+    /// Ends the link to the primary, if there is one. `then` runs when everything that it has brought is applied,
+    /// including a whole snapshot that is being loaded.
     pub fn close_link(&mut self, io: &mut ShardIo, then: Then) {
-        self.disconnect(io);
-        self.replica.link = None;
-        self.replica.target = None;
-        self.note_link_state(io);
         self.replica.ending = Some(then);
         self.link_may_have_ended(io);
     }
 
     /// The node is a primary: what it has is where its own history stands.
     pub fn owns_position(&mut self) {
-        self.replica.standing.is_own();
+        self.replica.standing = Standing::Known;
     }
 
     /// A command of the stream has failed that the virtual client has run.
@@ -205,6 +231,14 @@ impl Replication {
     }
 
     pub(super) fn link_may_have_ended(&mut self, io: &mut ShardIo) {
+        if self.replica.ending.is_none() || self.replica.sync.as_ref().is_some_and(Sync::must_finish) {
+            return;
+        }
+        if self.replica.link.take().is_some() {
+            self.replica.target = None;
+            self.disconnect(io);
+            self.note_link_state(io);
+        }
         if self.replica.applier.is_idle()
             && self.replica.aborting == 0
             && let Some(then) = self.replica.ending.take()
@@ -241,6 +275,12 @@ impl Replication {
         if now_ms.saturating_sub(self.replica.reported_ms) >= REPORT_INTERVAL_MS {
             self.replica.reported_ms = now_ms;
             self.replica.applier.report_errors();
+            if self.replica.link.is_some() {
+                self.look_for_watchers(io);
+            }
+        }
+        if self.replica.is_streaming() {
+            self.replica.note_in_sync();
         }
         self.replica.applier.relax();
         self.replica.links.tend(io, Instant::now());
@@ -276,6 +316,7 @@ impl Replication {
                     }
                 }
                 Action::Close => self.disconnect(io),
+                Action::HangUp => self.hang_up(io),
                 Action::Continue { new_id } => self.continue_stream(io, new_id),
                 Action::FullResync(position) => self.sync_asked(position),
                 Action::Begin { size } => self.sync_begins(io, size),
@@ -318,11 +359,15 @@ impl Replication {
         });
     }
 
-    /// Gives up the connection, and what it has brought only in part.
-    fn disconnect(&mut self, io: &mut ShardIo) {
+    fn hang_up(&mut self, io: &mut ShardIo) {
         if let Some(connection) = self.replica.connection.take() {
             self.replica.links.close(io, connection.socket);
         }
+    }
+
+    /// Gives up the connection, and what it has brought only in part.
+    fn disconnect(&mut self, io: &mut ShardIo) {
+        self.hang_up(io);
         self.replica.input = Vec::new();
         self.replica.applier.forget_acknowledgement();
         let (offset, database) = (self.replica.stream.offset(), self.replica.stream.database());
@@ -437,6 +482,7 @@ impl Replication {
         let database = self.replica.stream.database();
         self.tell_primary(io, PrimaryEvent::Continued { id, offset });
         self.stream_begins(offset, database);
+        self.replica.note_in_sync();
     }
 
     /// The data are now those at this offset.
@@ -573,7 +619,7 @@ impl Replication {
             && !self.is_restoring()
         {
             // From here on they differ.
-            self.forget_position(io);
+            self.forget_position(io, Standing::Differs);
             self.tell_link(io, Event::Refused(&failure.to_string()));
         }
     }
@@ -602,16 +648,18 @@ impl Replication {
         let connection = replica.connection.as_ref();
         let ends = connection.and_then(|connection| replica.links.ends(connection.socket));
         let idle_ms = now_ms.saturating_sub(link.last_io_ms());
+        let if_held = |offset| if replica.standing.is_known() { offset } else { 0 };
         status.link = Some(LinkStatus {
             host: target.host.clone(),
             port: target.port,
             state: link.state(),
             refused: link.refused.clone(),
+            sync_refusal: replica.sync_refusal(),
             last_io_s: if link.is_streaming() { seconds_since(link.last_io_ms()) } else { -1 },
             sync: link.sync_progress().map(|(size, received)| (size, received, seconds_since(link.last_io_ms()))),
             down_since_s: link.down_since_ms.map_or(-1, seconds_since),
-            read_offset: replica.stream.received_offset(),
-            applied_offset: replica.applier.applied(),
+            read_offset: if_held(replica.stream.received_offset()),
+            applied_offset: if_held(replica.applier.applied()),
             client_id: connection.map_or(0, |connection| connection.client_id),
             peer: ends.and_then(|ends| ends.peer),
             local: ends.and_then(|ends| ends.local),

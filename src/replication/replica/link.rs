@@ -3,6 +3,7 @@
 //! Invariants
 //! - one connection at a time; what is heard belongs to it, and after `Action::Close` nothing of it is looked at any more
 //! - a partial resynchronisation is asked for only with the position in `resume`, which names bytes that are applied or will be
+//! - a snapshot that has arrived whole outlives its connection: the next one is made after it is installed
 //! - of the input, what a call does not consume is presented again, from its first byte, with what follows
 //! - every state but the stream's start ends within `repl-timeout` if the primary says nothing
 //! - a stream that cannot be followed is not asked for again: the same would come. What gets past it is a snapshot, and that is asked for after a pause
@@ -75,6 +76,10 @@ pub enum Event<'a> {
     Installed,
     /// The snapshot could not be loaded; that is logged already.
     Failed,
+    /// The snapshot is not wanted; the next attempt is made after the pause.
+    Declined {
+        pause_ms: u64,
+    },
     /// The stream cannot be followed any further, for this reason.
     Refused(&'a str),
     /// The primary has asked for an acknowledgement, and this is it.
@@ -90,6 +95,8 @@ pub enum Action {
     Send(Vec<u8>),
     /// The connection is given up: close it if it is open, and forget what it has brought and is not applied.
     Close,
+    /// Close the connection, but finish loading the snapshot that it has delivered.
+    HangUp,
     /// The primary goes on with the stream where `resume` says; with a new ID the history has changed hands.
     Continue {
         new_id: Option<String>,
@@ -135,6 +142,7 @@ enum State {
     Installing {
         size: Option<u64>,
         received: u64,
+        is_connected: bool,
     },
     Stream,
 }
@@ -219,7 +227,7 @@ impl Link {
         let (size, received) = match &self.state {
             State::Announcement => return Some((-1, 0)),
             State::Payload(payload) => (payload.size, payload.received),
-            State::Installing { size, received } => (*size, *received),
+            State::Installing { size, received, .. } => (*size, *received),
             _ => return None,
         };
         Some((size.map_or(0, |size| i64::try_from(size).unwrap_or(i64::MAX)), received))
@@ -246,22 +254,40 @@ impl Link {
             Event::Input(input) => return self.input(input, now_ms, actions),
             Event::Ended(reason) => self.ended(reason, now_ms, actions),
             Event::Tick { applied } => self.tick(applied, now_ms, actions),
-            Event::Installed if matches!(self.state, State::Installing { .. }) => {
-                info!("MASTER <-> REPLICA sync: Finished with success");
-                self.refused = None;
-                self.begin_stream(now_ms);
-                // At once, as it puts us online over there.
-                self.resume = self.incoming.take();
-                let offset = self.resume.as_ref().map_or(0, |position| position.offset);
-                self.acknowledge(offset, now_ms, actions);
-            }
+            Event::Installed => self.installed(now_ms, actions),
             Event::Failed => self.give_up(now_ms, actions),
+            Event::Declined { pause_ms } => {
+                self.give_up(now_ms, actions);
+                self.enter(State::Waiting { retry_ms: now_ms + pause_ms }, now_ms);
+            }
             Event::Refused(reason) => self.refuse(reason, now_ms, actions),
             Event::Acknowledge { applied } if self.is_streaming() => self.acknowledge(applied, now_ms, actions),
             // Of a connection that was given up meanwhile.
-            Event::Connected | Event::ConnectFailed(_) | Event::Installed | Event::Acknowledge { .. } => {}
+            Event::Connected | Event::ConnectFailed(_) | Event::Acknowledge { .. } => {}
         }
         0
+    }
+
+    /// Cuts the pause before the next attempt short.
+    pub fn retry_now(&mut self, now_ms: u64) {
+        if let State::Waiting { retry_ms } = &mut self.state {
+            *retry_ms = now_ms;
+        }
+    }
+
+    fn installed(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+        let State::Installing { is_connected, .. } = self.state else { return };
+        info!("MASTER <-> REPLICA sync: Finished with success");
+        self.refused = None;
+        self.begin_stream(now_ms);
+        self.resume = self.incoming.take();
+        if is_connected {
+            // The first acknowledgement puts this replica online on the primary.
+            let offset = self.resume.as_ref().map_or(0, |position| position.offset);
+            self.acknowledge(offset, now_ms, actions);
+        } else {
+            self.lost(now_ms, actions);
+        }
     }
 
     fn enter(&mut self, state: State, now_ms: u64) {
@@ -301,7 +327,7 @@ impl Link {
                 self.lost(now_ms, actions);
             }
             State::Connecting | State::Handshake(_) | State::Announcement => {}
-            State::Payload(_) | State::Installing { .. } if self.ack_is_due(now_ms) => {
+            State::Payload(_) | State::Installing { is_connected: true, .. } if self.ack_is_due(now_ms) => {
                 // So that the primary sees that we live while we are busy.
                 self.last_ack_ms = now_ms;
                 actions.push(Action::Send(b"\n".to_vec()));
@@ -340,13 +366,18 @@ impl Link {
 
     fn ended(&mut self, reason: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
         let reason = reason.unwrap_or("connection lost");
-        match self.state {
+        match &mut self.state {
             State::Waiting { .. } => {}
             State::Connecting | State::Handshake(_) => {
                 warn!("Master did not respond to command during SYNC handshake: {reason}");
                 self.give_up(now_ms, actions);
             }
-            State::Announcement | State::Payload(_) | State::Installing { .. } => {
+            State::Installing { is_connected, .. } => {
+                warn!("Connection with master lost: {reason}. Its snapshot has arrived whole, and loading continues.");
+                *is_connected = false;
+                actions.push(Action::HangUp);
+            }
+            State::Announcement | State::Payload(_) => {
                 warn!("I/O error trying to sync with MASTER: {reason}");
                 self.give_up(now_ms, actions);
             }
@@ -420,7 +451,7 @@ impl Link {
                     if taken.ended {
                         let (size, received) = (payload.size, payload.received);
                         actions.push(Action::End);
-                        self.enter(State::Installing { size, received }, now_ms);
+                        self.enter(State::Installing { size, received, is_connected: true }, now_ms);
                     }
                     return consumed + taken.consumed;
                 }

@@ -325,6 +325,22 @@ fn a_lost_stream_is_resumed_at_once_and_a_lost_snapshot_after_a_pause() {
 }
 
 #[test]
+fn a_whole_snapshot_outlives_its_connection() {
+    let mut peer = Peer::new(settings(), None);
+    peer.greet();
+    peer.hear(format!("+FULLRESYNC {ID} 9\r\n$3\r\nabc"));
+    peer.take_done();
+    peer.handle(Event::Ended(Some("reset")));
+    peer.tick(100 * RETRY_MS);
+    assert_eq!((peer.take_done(), peer.link.state()), (vec![Action::HangUp], LinkState::Sync));
+    peer.handle(Event::Installed);
+    assert_eq!((peer.take_done(), peer.take_said()), (vec![Action::Close, Action::Connect], Vec::new()));
+    peer.handle(Event::Connected);
+    peer.take_said();
+    assert_eq!(peer.greet(), format!("PSYNC {ID} 10"));
+}
+
+#[test]
 fn a_failover_is_asked_for_once() {
     for (answer, accepted) in [("+CONTINUE\r\n", true), ("-ERR no\r\n", false), ("-LOADING\r\n", false)] {
         let mut peer = Peer::new(settings(), Some(position(5)));

@@ -17,6 +17,7 @@ use tracing::info;
 use crate::journal::history::{ID_LEN, MAX_OFFSET};
 use crate::rdb::frame::{Frame, FrameItem, FrameReader, decode_frame};
 use crate::rdb::{Error, Item, Reader, Reason, Record};
+use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::loading::{LIBRARIES_SHARD, Parcel};
 use crate::slots;
 use crate::slots::SlotMap;
@@ -117,6 +118,8 @@ pub struct Loader {
     replication_offset: Option<u64>,
     /// For a frame that is opened here.
     scratch: Vec<u8>,
+    /// Nothing is loaded, so nothing is logged.
+    only_counts: bool,
 }
 
 impl Loader {
@@ -140,7 +143,20 @@ impl Loader {
             replication_id: None,
             replication_offset: None,
             scratch: Vec::new(),
+            only_counts: false,
         }
+    }
+
+    /// A loader for [`Loader::count`].
+    pub fn for_counting() -> Loader {
+        Loader { only_counts: true, ..Loader::new(SlotMap::even(1), u16::MAX, MAX_STRING_BYTES, false) }
+    }
+
+    /// Takes the next bytes of the snapshot and discards their records. Returns the number of keys so far.
+    pub fn count(&mut self, input: &[u8]) -> Result<u64, LoadError> {
+        self.feed(input)?;
+        self.ready.clear();
+        Ok(self.summary.keys)
     }
 
     /// Where the data were taken, if the file says so.
@@ -242,6 +258,7 @@ impl Loader {
         match item {
             Item::Record { offset, record } => self.record(*offset, record),
             Item::SelectDb(database) => self.select(*database, end)?,
+            Item::Aux { .. } if self.only_counts => {}
             Item::Aux { key, value } => self.note(key, value),
             Item::FunctionLibrary { code } => self.libraries.push(code.to_vec()),
             Item::Version(_) | Item::Resize { .. } | Item::SlotInfo { .. } | Item::SlotImport | Item::End => {}
@@ -252,6 +269,7 @@ impl Loader {
     fn feed_frames(&mut self, reader: &mut FrameReader, rest: &mut &[u8]) -> Result<(), LoadError> {
         while let Some(item) = reader.next(rest)? {
             match item {
+                FrameItem::Preamble(_) if self.only_counts => {}
                 FrameItem::Preamble(preamble) => {
                     let database = u16::try_from(preamble.stream_db).ok().filter(|database| *database < self.databases);
                     self.summary.stream_database = database.unwrap_or(0);

@@ -5,6 +5,8 @@
 //! - shards load into a keyspace of their own beside the live one; that takes its place on all shards at one moment, or nowhere
 //! - nothing is loaded while commands of the stream before are still under way
 //! - from the moment at which the old data are dropped until the new ones are complete, the node has no position that it could resume from
+//! - once the shards load a snapshot that has arrived whole, only damage in it ends the load early
+//! - the old data are neither dropped nor replaced before the guard has agreed
 //!
 //! Stages: asked for → (size known) deciding → receiving into a file → beginning on all shards → loading → installing. From the socket there is
 //! no file.
@@ -17,6 +19,7 @@ use super::io::RECEIVE_BYTES;
 use super::link::{Event, Position};
 use super::load::{Loader, Summary};
 use super::spool::Spool;
+use super::standing::Standing;
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::DisklessLoad;
@@ -100,6 +103,11 @@ impl Sync {
         matches!(self.stage, Stage::Beginning | Stage::Loading | Stage::Installing)
     }
 
+    /// Whether the shards are loading a snapshot that has arrived whole. It may be the only copy of the data.
+    pub(super) fn must_finish(&self) -> bool {
+        self.ended && self.is_on_shards()
+    }
+
     pub fn status(&self) -> Option<LoadingStatus> {
         self.is_on_shards().then(|| LoadingStatus {
             is_async: self.mode == Loading::Async,
@@ -127,6 +135,8 @@ impl Replication {
         sync.size = size;
         sync.stage = Stage::Deciding { waiting: shards, keys: 0 };
         let id = sync.id;
+        // The answer arrives before the first shard's count.
+        self.look_for_watchers(io);
         for shard in 0..shards {
             io.post(shard, Message::order(Order::CountKeys { id }));
         }
@@ -145,13 +155,19 @@ impl Replication {
 
     /// Begins to receive or to load, as soon as it is known which, and nothing else is under way.
     pub(super) fn sync_decide(&mut self, io: &mut ShardIo) {
-        let Some(Sync { stage: Stage::Deciding { waiting: 0, keys }, size, .. }) = &self.replica.sync else { return };
+        let Some(sync) = &mut self.replica.sync else { return };
+        let Stage::Deciding { waiting: 0, keys } = sync.stage else { return };
         if !self.replica.applier.is_idle() {
+            return;
+        }
+        let (size, ended, position, early) = (sync.size, sync.ended, sync.position.clone(), sync.early.clone());
+        self.guard_snapshot(position.as_ref(), keys as u64);
+        if !self.guard_bytes(io, &early) || (ended && !self.guard_end(io)) {
             return;
         }
         let from_socket = match self.config.repl_diskless_load {
             DisklessLoad::Disabled => false,
-            DisklessLoad::OnEmptyDb => *keys == 0,
+            DisklessLoad::OnEmptyDb => keys == 0,
             DisklessLoad::Swapdb => true,
         };
         let to = if from_socket { "to parser" } else { "to disk" };
@@ -168,7 +184,7 @@ impl Replication {
                 sync.spool = Some(spool);
                 sync.stage = Stage::Receiving;
                 let early = std::mem::take(&mut sync.early);
-                self.sync_payload(io, &early);
+                self.sync_store(io, &early);
                 self.sync_received(io);
                 // Nothing was received while it was not known where to.
                 self.receive(io);
@@ -182,6 +198,12 @@ impl Replication {
 
     /// Bytes of the snapshot have come.
     pub(super) fn sync_payload(&mut self, io: &mut ShardIo, bytes: &[u8]) {
+        if self.guard_bytes(io, bytes) {
+            self.sync_store(io, bytes);
+        }
+    }
+
+    fn sync_store(&mut self, io: &mut ShardIo, bytes: &[u8]) {
         let Some(sync) = &mut self.replica.sync else { return };
         match (sync.stage, &mut sync.spool) {
             (Stage::Receiving, Some(spool)) => {
@@ -199,7 +221,9 @@ impl Replication {
 
     /// All bytes of the snapshot have come.
     pub(super) fn sync_ended(&mut self, io: &mut ShardIo) {
-        if let Some(sync) = &mut self.replica.sync {
+        if self.guard_end(io)
+            && let Some(sync) = &mut self.replica.sync
+        {
             sync.ended = true;
             self.sync_received(io);
         }
@@ -239,7 +263,7 @@ impl Replication {
         let (id, mode) = (sync.id, sync.mode);
         if !swaps {
             info!("MASTER <-> REPLICA sync: Flushing old data");
-            self.forget_position(io);
+            self.forget_position(io, Standing::Dropped);
         }
         self.barrier(
             io,
@@ -249,9 +273,9 @@ impl Replication {
     }
 
     /// The data are no longer those of any history.
-    pub(super) fn forget_position(&mut self, io: &mut ShardIo) {
+    pub(super) fn forget_position(&mut self, io: &mut ShardIo, standing: Standing) {
         self.data_replaced(io);
-        self.replica.standing.is_lost();
+        self.replica.standing = standing;
         self.resume_from_here();
         self.tell_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset: 0 });
     }
@@ -363,7 +387,7 @@ impl Replication {
         sync.stage = Stage::Installing;
         let id = sync.id;
         let database = sync.summary.unwrap_or_default().stream_database;
-        self.replica.standing.begin_replacing(sync.position.clone(), database);
+        self.replica.standing = Standing::Replacing { position: sync.position.clone(), database };
         let took_ms = clock::unix_ms().saturating_sub(sync.started_ms);
         let keys = sync.summary.unwrap_or_default().keys;
         info!("Done loading RDB, keys loaded: {keys}, in {:.3} seconds", took_ms as f64 / 1000.0);
@@ -373,30 +397,34 @@ impl Replication {
         self.barrier(
             io,
             BarrierWork::FinishLoading { id },
-            Box::new(move |replication, io, _| replication.sync_installed(io, id)),
+            Box::new(move |replication, io, _| replication.sync_installed(io)),
         );
     }
 
     /// The loaded data are the node's data.
-    fn sync_installed(&mut self, io: &mut ShardIo, sync: u64) {
+    fn sync_installed(&mut self, io: &mut ShardIo) {
         let Some((Position { id, offset }, database)) = self.replica.standing.replaced() else { return };
         self.data_replaced(io);
         self.tell_primary(io, PrimaryEvent::NewHistory { id, offset });
         self.stand_at(offset, database);
-        if self.replica.sync_of(sync).is_none() {
-            // The link was given up meanwhile. The next one can go on from here, if it has not asked yet.
-            return self.resume_from_here();
-        }
         self.replica.sync = None;
         self.take_early_stream();
+        self.replica.note_in_sync();
         self.tell_link(io, Event::Installed);
-        self.apply_stream(io);
-        self.receive(io);
+        if self.replica.is_streaming() {
+            self.apply_stream(io);
+            self.receive(io);
+        } else {
+            // The shards took the link for up when they installed the snapshot.
+            self.order_all(io, || Order::LinkIsUp(false));
+        }
+        self.link_may_have_ended(io);
     }
 
     /// Gives up a resynchronisation that is under way. What shards have loaded of it is dropped before any later cut.
     pub(super) fn sync_abort(&mut self, io: &mut ShardIo) {
         let Some(sync) = self.replica.sync.take() else { return };
+        self.replica.guard.cancel();
         if sync.is_on_shards() {
             let id = sync.id;
             self.replica.aborting += 1;

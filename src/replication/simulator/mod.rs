@@ -413,7 +413,7 @@ impl Simulation {
     fn die(&mut self, id: usize) {
         self.world.wires.died(id);
         let (role, shards) = (self.nodes[id].role, self.nodes[id].shards());
-        let target = self.nodes[id].upstream.as_ref().map(|upstream| upstream.target);
+        let target = self.nodes[id].target();
         self.nodes[id] = Node::new(id, shards, &self.world);
         let to = match role {
             Role::Primary | Role::Promoting => None,
@@ -456,7 +456,7 @@ impl Simulation {
         match self.nodes[id].role {
             Role::Primary | Role::Promoting => None,
             Role::Demoting { to } => Some(to),
-            Role::Replica => self.nodes[id].upstream.as_ref().map(|upstream| upstream.target),
+            Role::Replica => self.nodes[id].target(),
         }
     }
 
@@ -468,10 +468,10 @@ impl Simulation {
             Role::Replica => node.follow(to, &mut self.world),
             Role::Demoting { .. } => node.role = Role::Demoting { to },
             // It would be a primary first, for a moment.
-            Role::Promoting => node.role = Role::Replica,
-        }
-        if self.nodes[id].role == Role::Replica && self.nodes[id].upstream.is_none() {
-            self.nodes[id].follow(to, &mut self.world);
+            Role::Promoting => {
+                node.role = Role::Replica;
+                node.follow(to, &mut self.world);
+            }
         }
     }
 

@@ -141,6 +141,8 @@ pub struct Node {
     pub stream: Stream,
     pub history: Option<String>,
     pub standing: Standing,
+    /// The node to follow once the snapshot that is being loaded is installed.
+    pub next_target: Option<usize>,
     /// What an attempt has loaded, until the moment at which it takes the place of the data.
     pub replacement: Option<(u64, Vec<State>)>,
     pub inbox: Vec<VecDeque<Work>>,
@@ -175,6 +177,7 @@ impl Node {
             stream: Stream::new(0, 0),
             history: None,
             standing: Standing::default(),
+            next_target: None,
             replacement: None,
             inbox: (0..shards).map(|_| VecDeque::new()).collect(),
             held_back: (0..shards).map(|_| HeldBack::default()).collect(),
@@ -528,20 +531,24 @@ impl Node {
 
     /// REPLICAOF NO ONE.
     pub fn promote(&mut self, world: &mut World) {
-        self.leave_upstream(world);
-        self.upstream = None;
+        self.next_target = None;
         self.role = Role::Promoting;
         self.try_promote(world);
     }
 
     pub fn try_promote(&mut self, world: &mut World) {
-        if self.role != Role::Promoting || !self.applier.is_idle() || self.standing.is_being_replaced() {
+        if self.role != Role::Promoting || self.must_finish_load() {
+            return;
+        }
+        self.leave_upstream(world);
+        self.upstream = None;
+        if !self.applier.is_idle() {
             return;
         }
         // A snapshot of it as a replica is cut before, or never.
         self.try_cut(world);
         self.role = Role::Primary;
-        self.standing.is_own();
+        self.standing = Standing::Known;
         self.turn_logs(true, &mut world.truth);
         self.tell(Event::Promoted, world);
     }

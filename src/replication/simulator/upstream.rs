@@ -10,6 +10,7 @@ use crate::replication::primary::Event as PrimaryEvent;
 use crate::replication::replica::apply::{FollowError, Ready};
 use crate::replication::replica::link::{Action, Event, Link, Position, Settings};
 use crate::replication::replica::load::Loader;
+use crate::replication::replica::standing::Standing;
 use crate::replication::replica::stream::Stream;
 use crate::shard::loading::Parcel;
 use crate::slots::SlotMap;
@@ -86,6 +87,10 @@ impl Loading {
 impl Node {
     /// REPLICAOF, as a replica.
     pub fn follow(&mut self, target: usize, world: &mut World) {
+        if self.must_finish_load() {
+            self.next_target = Some(target);
+            return;
+        }
         self.leave_upstream(world);
         let settings = Settings {
             timeout_ms: world.timeout_ms,
@@ -97,6 +102,15 @@ impl Node {
         let link = Link::new("node".into(), target as u16, settings, self.resume(), world.now_ms);
         let attempts = self.upstream.as_ref().map_or(0, |upstream| upstream.attempts);
         self.upstream = Some(Upstream { target, link, wire: None, input: Vec::new(), loading: None, attempts });
+    }
+
+    pub fn target(&self) -> Option<usize> {
+        self.next_target.or(self.upstream.as_ref().map(|upstream| upstream.target))
+    }
+
+    /// Whether a snapshot has arrived whole and is not installed yet.
+    pub fn must_finish_load(&self) -> bool {
+        self.upstream.as_ref().and_then(|upstream| upstream.loading.as_ref()).is_some_and(|loading| loading.has_ended)
     }
 
     fn resume(&self) -> Option<Position> {
@@ -177,6 +191,7 @@ impl Node {
             }
             Action::Send(bytes) => self.say(&bytes, world),
             Action::Close => self.leave_upstream(world),
+            Action::HangUp => upstream.wire.take().into_iter().for_each(|wire| world.wires.close_by_replica(wire)),
             Action::Continue { new_id } => {
                 if let Some(id) = new_id {
                     self.history = Some(id);
@@ -257,7 +272,7 @@ impl Node {
         let is_idle = self.applier.is_idle() && !self.standing.is_being_replaced();
         if let Some(loading) = upstream.loading.as_mut().filter(|loading| loading.flushes && is_idle) {
             loading.flushes = false;
-            self.standing.is_lost();
+            self.standing = Standing::Dropped;
             upstream.link.resume = None;
             self.history = None;
             self.data.iter_mut().for_each(State::clear);
@@ -277,7 +292,8 @@ impl Node {
         }
         loading.installs = true;
         let summary = loading.loader.finish().expect("it was whole before");
-        self.standing.begin_replacing(Some(loading.position.clone()), summary.stream_database);
+        self.standing =
+            Standing::Replacing { position: Some(loading.position.clone()), database: summary.stream_database };
         self.replacement = Some((loading.attempt, std::mem::take(&mut loading.incoming)));
     }
 
@@ -296,15 +312,13 @@ impl Node {
         self.applier.begin_at(offset);
         self.tell(PrimaryEvent::NewHistory { id, offset }, world);
         self.check(&world.truth);
-        let resume = self.resume();
-        if let Some(upstream) = &mut self.upstream {
-            if upstream.loading.take_if(|loading| loading.attempt == attempt).is_some() {
-                self.tell(PrimaryEvent::Upstream { up: true }, world);
-                self.tell_link(Event::Installed, world);
-                self.take_input(world);
-            } else {
-                upstream.link.resume = resume;
-            }
+        let loading = self.upstream.as_mut().and_then(|upstream| upstream.loading.take());
+        assert_eq!(loading.map(|loading| loading.attempt), Some(attempt), "a whole snapshot is never abandoned");
+        self.tell(PrimaryEvent::Upstream { up: true }, world);
+        self.tell_link(Event::Installed, world);
+        self.take_input(world);
+        if let Some(target) = self.next_target.take() {
+            self.follow(target, world);
         }
         self.applied_more(world);
     }

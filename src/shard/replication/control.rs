@@ -166,6 +166,8 @@ pub enum Control {
     ApplyFailed { command: String, error: Vec<u8> },
     /// A core could not go on with its part of a snapshot.
     SnapshotFailed { id: u64, error: String },
+    /// The answer to `Order::LookForSentinels`.
+    SentinelsFound(bool),
     /// How many keys a shard has that a snapshot of the primary is to replace.
     KeysCounted { id: u64, keys: usize },
     /// A part of the primary's snapshot is loaded, or could not be.

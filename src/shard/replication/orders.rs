@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use crate::config::PrimaryAddress;
-use crate::pubsub::Kind;
+use crate::pubsub::{Kind, SENTINEL_CHANNEL};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::cluster::BusMessages;
 use crate::shard::control::{Acknowledged, ClusterControl, Control};
@@ -62,6 +62,8 @@ pub enum Order {
     AbortSnapshot { id: u64 },
     /// So many bytes of it were taken.
     GrantSnapshot { id: u64, bytes: usize },
+    /// To the first shard: report whether Sentinels are subscribed on this node.
+    LookForSentinels,
     /// How many keys would a snapshot of the primary replace?
     CountKeys { id: u64 },
     /// A part of it.
@@ -130,6 +132,10 @@ impl Shard {
             Order::PassBarrier(work) => self.pass_barrier(work),
             Order::AbortSnapshot { id } => self.abort_snapshot(id),
             Order::GrantSnapshot { id, bytes } => self.grant_snapshot(id, bytes),
+            Order::LookForSentinels => {
+                let sentinels = self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());
+                self.tell_replication(io, Control::SentinelsFound(sentinels > 0));
+            }
             Order::CountKeys { id } => {
                 let keys = self.key_count();
                 self.tell_replication(io, Control::KeysCounted { id, keys });
