@@ -129,7 +129,7 @@ unsafe extern "C-unwind" fn setresp(l: State) -> c_int {
 
 unsafe extern "C-unwind" fn set_repl(l: State) -> c_int {
     if lua_gettop(l) != 1 {
-        raise_error(l, "redis.set_repl() requires two arguments.");
+        raise_error(l, "redis.set_repl() requires one argument.");
     }
     current().settings.replicates.set(match lua_tonumber(l, 1) as i32 {
         0 => false,
@@ -147,7 +147,7 @@ unsafe extern "C-unwind" fn log(l: State) -> c_int {
     if lua_isnumber(l, 1) == 0 {
         raise_error(l, "First argument must be a number (log level).");
     }
-    let level @ 0..=3 = lua_tonumber(l, 1) as i32 else { raise_error(l, "Invalid debug level.") };
+    let level @ 0..=3 = lua_tonumber(l, 1) as i32 else { raise_error(l, "Invalid log level.") };
     let mut line = Buffer::new(l);
     for index in 2..=count {
         let Some(word) = to_bytes(l, index) else { continue };

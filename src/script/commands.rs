@@ -1,12 +1,12 @@
 //! The subcommands of SCRIPT and FUNCTION that concern no running script. Each takes effect wholly or not at all.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::engine::{Engine, NO_SCRIPT};
 use super::libraries::{Libraries, Library};
 use super::lua::MAX_SOURCE_BYTES;
 use super::registry::Retention;
-use super::shebang;
 use crate::commands::{Error, Outcome, c_string};
 use crate::rdb::{self, Compression, RestoreError};
 use crate::resp::{Args, Writer};
@@ -49,22 +49,21 @@ impl Engine {
     /// FUNCTION LOAD, DELETE, LIST, DUMP, RESTORE and FLUSH, with their arity checked. Of those that write, only one may run
     /// at a time in a node.
     pub fn function_command(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
-        let mut libraries = self.registry.libraries();
         match &args.get(1).to_ascii_lowercase()[..] {
-            b"list" => return list(&libraries, args, out),
-            b"dump" => {
-                out.bulk(&dump(&libraries));
-                return Ok(());
+            b"list" => return list(&self.registry.libraries(), args, out),
+            b"dump" => out.bulk(&dump(&self.registry.libraries())),
+            b"load" => out.bulk(&self.load(args)?.name),
+            b"delete" => {
+                let missing = Error::text("ERR Library not found");
+                self.registry.change_libraries(|libraries| libraries.remove(args.get(2)).ok_or(missing))?;
+                out.ok();
             }
-            b"load" => out.bulk(&self.load(&mut libraries, args)?),
-            b"delete" if libraries.remove(args.get(2)) => out.ok(),
-            b"delete" => return Err(Error::text("ERR Library not found")),
             b"restore" if args.len() <= 4 => {
-                self.restore(&mut libraries, args)?;
+                self.restore(args)?;
                 out.ok();
             }
             b"flush" if is_flush_syntax(args) => {
-                libraries = Libraries::default();
+                self.registry.set_libraries(Libraries::default());
                 out.ok();
             }
             b"flush" if args.len() == 3 => {
@@ -72,43 +71,40 @@ impl Engine {
             }
             _ => return Err(Error::subcommand_syntax(args)),
         }
-        self.registry.set_libraries(libraries);
         self.drop_removed_functions();
         Ok(())
     }
 
-    /// The library's name.
-    fn load(&mut self, libraries: &mut Libraries, args: &Args<'_>) -> Result<Box<[u8]>, Error> {
+    fn load(&mut self, args: &Args<'_>) -> Result<Arc<Library>, Error> {
         let (options, code) = (2..args.len() - 1, args.get(args.len() - 1));
         if let Some(unknown) = options.clone().find(|i| !args.is(*i, "replace")) {
             return Err(Error::concat(&[b"ERR Unknown option given: ", c_string(args.get(unknown))]));
         }
-        let (name, _) = shebang::of_library(code)?;
-        if !options.is_empty() {
-            libraries.remove(&name);
-        }
-        self.add_library(libraries, code, LOAD_TIMEOUT)?;
-        Ok(name)
+        let registry = self.registry.clone();
+        let library = self.read_library(code, LOAD_TIMEOUT, |name| options.is_empty() && registry.has_library(name))?;
+        registry.change_libraries(|libraries| libraries.insert(std::slice::from_ref(&library)))?;
+        Ok(library)
     }
 
-    fn restore(&mut self, libraries: &mut Libraries, args: &Args<'_>) -> Outcome {
+    fn restore(&mut self, args: &Args<'_>) -> Outcome {
         let policy = args.opt(3).unwrap_or(b"append").to_ascii_lowercase();
-        match &policy[..] {
-            b"flush" => *libraries = Libraries::default(),
-            b"append" | b"replace" => {}
-            _ => {
-                return Err(Error::text(
-                    "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
-                ));
-            }
+        if !matches!(&policy[..], b"flush" | b"append" | b"replace") {
+            return Err(Error::text(
+                "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+            ));
         }
         let restored = self.read_payload(args.get(2))?;
-        for library in restored.iter() {
-            if libraries.remove(&library.name) && policy != b"replace" {
-                return Err(Error::concat(&[b"ERR Library ", &library.name, b" already exists"]));
-            }
+        if policy == b"flush" {
+            self.registry.set_libraries(restored);
+            return Ok(());
         }
-        restored.iter().try_for_each(|library| libraries.add(library.clone()))
+        let restored: Vec<_> = restored.iter().cloned().collect();
+        self.registry.change_libraries(|libraries| {
+            match restored.iter().find(|library| policy == b"append" && libraries.contains(&library.name)) {
+                Some(taken) => Err(Error::concat(&[b"ERR Library ", &taken.name, b" already exists"])),
+                None => libraries.insert(&restored),
+            }
+        })
     }
 
     fn read_payload(&mut self, payload: &[u8]) -> Result<Libraries, Error> {

@@ -9,8 +9,8 @@ use std::rc::Rc;
 use corosensei::Yielder;
 
 use super::heap::Heap;
-use super::libraries::Function;
 use super::lua::*;
+use super::register::Registered;
 use super::vm::{Reference, Vm};
 use crate::resp::{Out, Proto, Span};
 
@@ -96,7 +96,7 @@ pub struct Context {
     pub buffers: UnsafeCell<Buffers>,
     pub failure: Cell<Option<Failure>>,
     /// What a library has registered so far.
-    pub registered: RefCell<Vec<(Function, Reference)>>,
+    pub registered: RefCell<Registered>,
 }
 
 /// The context of the caller, which is part of a run.

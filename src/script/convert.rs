@@ -3,9 +3,8 @@
 use super::context::{Buffers, Context, STEP, charge, may_recurse};
 use super::libs::truncate;
 use super::lua::*;
-use crate::base::sys;
 use crate::commands::c_string;
-use crate::resp::{Proto, Span, Writer};
+use crate::resp::{DoubleText, Proto, Span, Writer};
 use crate::types::numbers::{parse_i64, whole};
 
 pub const REPLY_TOO_LARGE: &[u8] = b"ERR The reply of the script is too large";
@@ -40,17 +39,15 @@ pub unsafe fn take_command(l: State, context: &Context) -> Result<(), &'static s
     if spans.is_empty() { Err("Please specify at least one argument for this redis lib call") } else { Ok(()) }
 }
 
-/// The integer that `%g` prints for `number`, given that it uses an exponent from `bound` on.
+/// Writes a number as an argument of a command, as Redis 7.2 and later do: an integer in full, minus zero as `0`, and any other
+/// number with the fewest digits that identify it.
 #[inline]
-pub fn plain_integer(number: f64, bound: f64) -> Option<i64> {
-    whole(number).filter(|whole| number.abs() < bound && (*whole != 0 || number.is_sign_positive()))
-}
-
 fn write_number(out: &mut Vec<u8>, number: f64) {
-    if let Some(integer) = plain_integer(number, 1e17) {
-        return out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
+    match whole(number) {
+        Some(integer) => out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes()),
+        None if number.is_nan() && number.is_sign_negative() => out.extend_from_slice(b"-nan"),
+        None => out.extend_from_slice(DoubleText::of(number).as_bytes()),
     }
-    out.extend_from_slice(sys::format_general(&mut [0; 32], number, 17));
 }
 
 /// The host's reply to a call, in one piece.

@@ -26,8 +26,10 @@ const NO_FUNCTION: Error = Error::text("ERR Function not found");
 
 /// For a library that was accepted before, by another core or node: a busy machine must not make it fail.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Evicted scripts that may stay compiled until the next [`Engine::tend`].
+/// Evicted scripts that may stay compiled until the next [`Engine::tend`], beyond the share that [`SWEEP_DIVISOR`] allows.
 const MAX_STALE_SCRIPTS: u64 = 64;
+/// A cache is swept when the removals exceed this fraction of its entries, which makes the work per removal constant.
+const SWEEP_DIVISOR: u64 = 64;
 /// The collector's work in one [`Engine::tend`], as the allocation that would cause it.
 const TEND_COLLECT_KB: c_int = 256;
 /// The cycle that is under way keeps what it has marked already.
@@ -49,6 +51,13 @@ struct Cached {
     program: Program,
 }
 
+struct CachedFunction {
+    library: Arc<Library>,
+    program: Program,
+    /// The registry's count of removed functions when `library` was last found there.
+    checked_at: u64,
+}
+
 /// The interpreter of one core.
 pub struct Engine {
     pub(super) registry: Arc<Registry>,
@@ -58,11 +67,11 @@ pub struct Engine {
     by_sha: HashMap<Sha, Cached>,
     by_body: HashMap<Arc<[u8]>, Cached>,
     /// By their names in lower case.
-    functions: HashMap<Vec<u8>, (Arc<Library>, Program)>,
+    functions: HashMap<Vec<u8>, CachedFunction>,
     lower_case_name: Vec<u8>,
     /// The registry's counters when the maps were last compared with it.
     removals: u64,
-    generation: u64,
+    function_removals: u64,
     /// Seeds `math.random`.
     dice: Dice,
     /// Cycles of the collector after which no garbage is left, and the heap's size when that was reckoned.
@@ -81,7 +90,7 @@ impl Engine {
             functions: HashMap::new(),
             lower_case_name: Vec::new(),
             removals: 0,
-            generation: 0,
+            function_removals: 0,
             dice: Dice::new(random_u64()),
             cycles_due: 0,
             tended_bytes: 0,
@@ -98,11 +107,16 @@ impl Engine {
         self.heap.used()
     }
 
+    #[cfg(test)]
+    pub(super) fn compiled_count(&self) -> usize {
+        self.by_sha.len() + self.functions.len()
+    }
+
     /// Frees some of what is no longer needed. To be called about ten times a second.
     pub fn tend(&mut self) {
         let Some(pool) = self.pool.clone() else { return };
         self.drop_removed_scripts(0);
-        self.drop_removed_functions();
+        self.sweep_functions(0);
         pool.trim();
         if self.heap.used() != self.tended_bytes {
             self.cycles_due = CYCLES_TO_FREE;
@@ -210,7 +224,7 @@ impl Engine {
 
     pub(super) fn drop_removed_scripts(&mut self, tolerated: u64) {
         let removals = self.registry.removals();
-        if removals - self.removals > tolerated {
+        if removals - self.removals > tolerated + self.by_sha.len() as u64 / SWEEP_DIVISOR {
             self.by_sha.retain(|_, cached| !cached.script.is_removed());
             self.by_body.retain(|_, cached| !cached.script.is_removed());
             self.by_sha.shrink_to(2 * self.by_sha.len());
@@ -220,42 +234,71 @@ impl Engine {
     }
 
     pub(super) fn drop_removed_functions(&mut self) {
-        let generation = self.registry.generation();
-        if generation != self.generation {
+        self.sweep_functions(self.functions.len() as u64 / SWEEP_DIVISOR);
+    }
+
+    fn sweep_functions(&mut self, tolerated: u64) {
+        let removals = self.registry.function_removals();
+        if removals - self.function_removals > tolerated {
             let libraries = self.registry.libraries();
-            self.functions
-                .retain(|name, (old, _)| libraries.with_function(name).is_some_and(|new| Arc::ptr_eq(old, new)));
-            (self.generation, self.cycles_due) = (generation, CYCLES_TO_FREE);
+            self.functions.retain(|name, cached| {
+                libraries.with_function(name).is_some_and(|library| Arc::ptr_eq(library, &cached.library))
+            });
+            self.functions.shrink_to(2 * self.functions.len());
+            (self.function_removals, self.cycles_due) = (removals, CYCLES_TO_FREE);
         }
     }
 
     fn function(&mut self, name: &[u8]) -> Result<Program, Error> {
-        self.drop_removed_functions();
+        let removals = self.registry.function_removals();
         self.lower_case_name.clear();
         self.lower_case_name.extend(name.iter().map(u8::to_ascii_lowercase));
-        if let Some((_, program)) = self.functions.get(&self.lower_case_name) {
-            return Ok(program.clone());
+        match self.functions.get(&self.lower_case_name) {
+            Some(cached) if cached.checked_at == removals => Ok(cached.program.clone()),
+            _ => self.look_up_function(&name.to_ascii_lowercase(), removals),
         }
-        let name = std::mem::take(&mut self.lower_case_name);
-        let library = self.registry.libraries().with_function(&name).ok_or(NO_FUNCTION)?.clone();
-        for (function, callback) in self.run_library(shebang::of_library(&library.code)?.1, RELOAD_TIMEOUT)? {
-            let program = Program::new(callback, Kind::Function, &function.name, Some(function.flags));
-            self.functions.insert(function.name.to_ascii_lowercase(), (library.clone(), program));
-        }
-        self.functions.get(&name).map(|(_, program)| program.clone()).ok_or(NO_FUNCTION)
     }
 
-    /// Runs `code` to learn its functions, and adds it to `libraries`.
+    /// Finds a function in the registry, and runs the code of its library unless the compiled copy is still valid.
+    #[cold]
+    fn look_up_function(&mut self, name: &[u8], checked_at: u64) -> Result<Program, Error> {
+        self.drop_removed_functions();
+        let library = self.registry.library_with_function(name).ok_or(NO_FUNCTION)?;
+        if let Some(cached) = self.functions.get_mut(name).filter(|cached| Arc::ptr_eq(&cached.library, &library)) {
+            cached.checked_at = checked_at;
+            return Ok(cached.program.clone());
+        }
+        self.functions.remove(name);
+        for (function, callback) in self.run_library(shebang::of_library(&library.code)?.1, RELOAD_TIMEOUT)? {
+            let program = Program::new(callback, Kind::Function, &function.name, Some(function.flags));
+            let cached = CachedFunction { library: library.clone(), program, checked_at };
+            self.functions.insert(function.name.to_ascii_lowercase(), cached);
+        }
+        self.functions.get(name).map(|cached| cached.program.clone()).ok_or(NO_FUNCTION)
+    }
+
+    /// Adds the library with this code to `libraries`, which must not have one of its name.
     pub(super) fn add_library(&mut self, libraries: &mut Libraries, code: &[u8], timeout: Duration) -> Outcome {
+        let library = self.read_library(code, timeout, |name| libraries.contains(name))?;
+        libraries.insert(&[library]).map(drop)
+    }
+
+    /// Runs `code` to learn its functions, unless the library's name is taken.
+    pub(super) fn read_library(
+        &mut self,
+        code: &[u8],
+        timeout: Duration,
+        is_taken: impl FnOnce(&[u8]) -> bool,
+    ) -> Result<Arc<Library>, Error> {
         let (name, source) = shebang::of_library(code)?;
-        if libraries.contains(&name) {
+        if is_taken(&name) {
             return Err(Error::concat(&[b"ERR Library '", &name, b"' already exists"]));
         }
         let functions: Vec<_> = self.run_library(source, timeout)?.into_iter().map(|(function, _)| function).collect();
         if functions.is_empty() {
             return Err(Error::text("ERR No functions registered"));
         }
-        libraries.add(Arc::new(Library { name, code: code.into(), functions }))
+        Ok(Arc::new(Library { name, code: code.into(), functions }))
     }
 
     fn run_library(&mut self, source: &[u8], timeout: Duration) -> Result<Vec<(Function, Reference)>, Error> {

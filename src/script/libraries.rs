@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hashbrown::HashSet;
+
 use super::shebang::ScriptFlags;
-use crate::commands::{Error, Outcome};
+use crate::commands::Error;
 
 pub const BAD_NAME: &str =
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
@@ -33,7 +35,13 @@ pub struct Library {
     pub functions: Vec<Function>,
 }
 
-/// A set of libraries. A clone is cheap, and is not affected by later changes.
+impl Library {
+    fn bytes(&self) -> usize {
+        self.code.len() + self.functions.iter().map(Function::bytes).sum::<usize>()
+    }
+}
+
+/// A set of libraries. A clone is cheap, and is not affected by later changes: while one exists, a change copies the index.
 #[derive(Clone, Default)]
 pub struct Libraries(Arc<Index>);
 
@@ -42,6 +50,7 @@ struct Index {
     by_name: BTreeMap<Box<[u8]>, Arc<Library>>,
     /// By the names of functions in lower case.
     by_function: BTreeMap<Vec<u8>, Arc<Library>>,
+    bytes: usize,
 }
 
 impl Libraries {
@@ -52,6 +61,23 @@ impl Libraries {
 
     pub fn is_empty(&self) -> bool {
         self.0.by_name.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.by_name.len()
+    }
+
+    pub(super) fn function_count(&self) -> usize {
+        self.0.by_function.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.0.bytes
+    }
+
+    #[cfg(test)]
+    pub(super) fn index_address(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Library>> {
@@ -66,26 +92,36 @@ impl Libraries {
         self.0.by_name.contains_key(name)
     }
 
-    /// Adds a library whose name is not taken.
-    pub(super) fn add(&mut self, library: Arc<Library>) -> Outcome {
-        debug_assert!(!self.contains(&library.name));
-        let key = |function: &Function| function.name.to_ascii_lowercase();
-        if let Some(taken) = library.functions.iter().find(|function| self.with_function(&key(function)).is_some()) {
+    /// Adds all of `new`, which share no name, or nothing. Each replaces the library of the same name. Returns the number of
+    /// functions in the replaced libraries.
+    pub(super) fn insert(&mut self, new: &[Arc<Library>]) -> Result<usize, Error> {
+        let replaced: HashSet<&[u8]> = new.iter().map(|library| &*library.name).collect();
+        let is_taken = |function: &&Function| {
+            self.with_function(&function.name.to_ascii_lowercase())
+                .is_some_and(|owner| !replaced.contains(&*owner.name))
+        };
+        if let Some(taken) = new.iter().flat_map(|library| &library.functions).find(is_taken) {
             return Err(Error::concat(&[b"ERR Function ", &taken.name, b" already exists"]));
         }
+        let removed = new.iter().filter_map(|library| self.remove(&library.name)).sum();
         let index = Arc::make_mut(&mut self.0);
-        index.by_function.extend(library.functions.iter().map(|function| (key(function), library.clone())));
-        index.by_name.insert(library.name.clone(), library);
-        Ok(())
+        for library in new {
+            let entry = |function: &Function| (function.name.to_ascii_lowercase(), library.clone());
+            index.by_function.extend(library.functions.iter().map(entry));
+            index.by_name.insert(library.name.clone(), library.clone());
+            index.bytes += library.bytes();
+        }
+        Ok(removed)
     }
 
-    /// Whether it was there.
-    pub(super) fn remove(&mut self, name: &[u8]) -> bool {
+    /// Returns how many functions the library had, if it was there.
+    pub(super) fn remove(&mut self, name: &[u8]) -> Option<usize> {
         let index = Arc::make_mut(&mut self.0);
-        let Some(library) = index.by_name.remove(name) else { return false };
+        let library = index.by_name.remove(name)?;
         for function in &library.functions {
             index.by_function.remove(&function.name.to_ascii_lowercase());
         }
-        true
+        index.bytes -= library.bytes();
+        Some(library.functions.len())
     }
 }

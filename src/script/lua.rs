@@ -5,6 +5,8 @@ use std::{ptr, slice};
 
 pub use mlua_sys::*;
 
+use super::long_brackets;
+
 pub type State = *mut lua_State;
 
 /// The compiler cannot be interrupted, and its counters are 32 bits wide.
@@ -151,7 +153,13 @@ pub unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) -> c_int 
     // The parser does not anchor the chunk's name (CVE-2025-49844). The step restarts the collector.
     let before_kb = lua_gc(l, LUA_GCCOUNT, 0);
     lua_gc(l, LUA_GCSTOP, 0);
-    let status = luaL_loadbuffer(l, source.as_ptr().cast(), source.len(), name.as_ptr());
+    let load = |source: &[u8]| luaL_loadbuffer(l, source.as_ptr().cast(), source.len(), name.as_ptr());
+    let mut status = load(source);
+    if status == LUA_ERRSYNTAX && to_bytes(l, -1).is_some_and(|error| error.ends_with(long_brackets::NESTING_ERROR)) {
+        lua_pop(l, 1);
+        // Loading raises no error and does not suspend, so the copy is always dropped.
+        status = load(&long_brackets::raise_levels(source));
+    }
     lua_gc(l, LUA_GCSTEP, (lua_gc(l, LUA_GCCOUNT, 0) - before_kb).max(0) + 1);
     if status == LUA_OK {
         env.push(l);

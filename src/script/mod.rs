@@ -27,6 +27,7 @@ mod execute;
 mod heap;
 mod libraries;
 mod libs;
+mod long_brackets;
 #[allow(unsafe_op_in_unsafe_fn)]
 mod lua;
 #[allow(unsafe_op_in_unsafe_fn)]
@@ -38,6 +39,8 @@ mod sandbox;
 mod shebang;
 #[allow(unsafe_op_in_unsafe_fn)]
 mod stdlib;
+#[allow(unsafe_op_in_unsafe_fn)]
+mod strings;
 #[cfg(test)]
 mod tests;
 mod vm;

@@ -1,10 +1,33 @@
 //! `redis.register_function`. Its upvalue is the name by which it is called, which its errors repeat.
 
+use hashbrown::HashSet;
+
 use super::context::{Kind, STEP, charge, current};
 use super::convert::raise_error;
 use super::libraries::{BAD_NAME, Function, is_valid_name};
 use super::lua::*;
 use super::shebang::ScriptFlags;
+use super::vm::Reference;
+
+/// The functions that the code of one library has registered, with their callbacks.
+#[derive(Default)]
+pub struct Registered {
+    functions: Vec<(Function, Reference)>,
+    lower_case_names: HashSet<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Registered {
+    pub fn into_functions(self) -> Vec<(Function, Reference)> {
+        self.functions
+    }
+
+    fn add(&mut self, function: Function, callback: Reference) {
+        self.lower_case_names.insert(function.name.to_ascii_lowercase());
+        self.bytes += function.bytes();
+        self.functions.push((function, callback));
+    }
+}
 
 #[derive(Default)]
 struct Arguments<'a> {
@@ -37,22 +60,22 @@ pub unsafe extern "C-unwind" fn register_function(l: State) -> c_int {
     if !is_valid_name(name) {
         raise_error(l, BAD_NAME);
     }
-    let (mut exists, mut bytes) = (false, name.len() + description.map_or(0, <[u8]>::len));
-    for (function, _) in context.registered.borrow().iter() {
-        exists |= function.name.eq_ignore_ascii_case(name);
-        bytes += function.bytes();
-    }
+    let bytes = size_of::<Function>() + name.len() + description.map_or(0, <[u8]>::len);
+    let (exists, total_bytes) = {
+        let registered = context.registered.borrow();
+        (registered.lower_case_names.contains(&name.to_ascii_lowercase()), registered.bytes + bytes)
+    };
     if exists {
         raise_error(l, "Function already exists in the library");
     }
-    if bytes > context.vm.heap.limit() {
+    if total_bytes > context.vm.heap.limit() {
         context.out_of_memory(l);
     }
     charge(l, bytes);
     lua_pushvalue(l, CALLBACK);
     let callback = context.vm.reference(l);
     let function = Function { name: name.into(), description: description.map(Box::from), flags };
-    context.registered.borrow_mut().push((function, callback));
+    context.registered.borrow_mut().add(function, callback);
     0
 }
 

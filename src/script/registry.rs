@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use hashbrown::HashMap;
 use sha1::{Digest, Sha1};
 
-use super::libraries::{Function, Libraries};
+use super::libraries::{Libraries, Library};
+use crate::commands::{Error, Outcome};
 
 /// Scripts that only EVAL has brought, as in Valkey 8.
 pub const MAX_EVICTABLE_SCRIPTS: usize = 500;
@@ -68,8 +69,8 @@ pub struct Registry {
     clock: AtomicU64,
     /// Scripts that were flushed or evicted, ever.
     removals: AtomicU64,
-    /// Changes of the libraries, ever.
-    generation: AtomicU64,
+    /// Functions that were deleted or replaced, ever.
+    function_removals: AtomicU64,
     evictions: AtomicU64,
 }
 
@@ -92,18 +93,34 @@ impl Registry {
     pub fn set_libraries(&self, mut libraries: Libraries) {
         let mut present = lock(&self.libraries);
         std::mem::swap(&mut *present, &mut libraries);
-        self.generation.fetch_add(1, Release);
+        self.function_removals.fetch_add(libraries.function_count() as u64, Release);
+    }
+
+    /// Changes the libraries in place. `change` returns how many functions it has removed, or fails without a change.
+    pub(super) fn change_libraries(&self, change: impl FnOnce(&mut Libraries) -> Result<usize, Error>) -> Outcome {
+        let mut libraries = lock(&self.libraries);
+        self.function_removals.fetch_add(change(&mut libraries)? as u64, Release);
+        Ok(())
+    }
+
+    pub(super) fn has_library(&self, name: &[u8]) -> bool {
+        lock(&self.libraries).contains(name)
+    }
+
+    pub(super) fn library_with_function(&self, lower_case_name: &[u8]) -> Option<Arc<Library>> {
+        lock(&self.libraries).with_function(lower_case_name).cloned()
     }
 
     pub fn figures(&self) -> Figures {
-        let mut figures = Figures { evicted_scripts: self.evictions.load(Relaxed), ..Figures::default() };
-        for library in self.libraries().iter() {
-            figures.libraries += 1;
-            figures.functions += library.functions.len();
-            figures.function_bytes += library.code.len() + library.functions.iter().map(Function::bytes).sum::<usize>();
+        let (libraries, scripts) = (lock(&self.libraries), lock(&self.scripts));
+        Figures {
+            scripts: scripts.by_sha.len(),
+            script_bytes: scripts.bytes,
+            evicted_scripts: self.evictions.load(Relaxed),
+            libraries: libraries.len(),
+            functions: libraries.function_count(),
+            function_bytes: libraries.bytes(),
         }
-        let scripts = lock(&self.scripts);
-        Figures { scripts: scripts.by_sha.len(), script_bytes: scripts.bytes, ..figures }
     }
 
     /// CONFIG RESETSTAT.
@@ -111,8 +128,8 @@ impl Registry {
         self.evictions.store(0, Relaxed);
     }
 
-    pub(super) fn generation(&self) -> u64 {
-        self.generation.load(Acquire)
+    pub(super) fn function_removals(&self) -> u64 {
+        self.function_removals.load(Acquire)
     }
 
     pub(super) fn removals(&self) -> u64 {

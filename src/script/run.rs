@@ -262,7 +262,11 @@ impl Run {
 
     /// What the code of a library has registered, or the text of its error; after [`Event::Done`].
     pub(super) fn registered(&mut self) -> Result<Vec<(Function, Reference)>, &[u8]> {
-        if self.succeeded { Ok(self.context().registered.take()) } else { Err(self.reply().buf[1..].trim_ascii_end()) }
+        if self.succeeded {
+            Ok(self.context().registered.take().into_functions())
+        } else {
+            Err(self.reply().buf[1..].trim_ascii_end())
+        }
     }
 
     fn context(&self) -> &Context {

@@ -21,7 +21,7 @@ const MAX_MESSAGE_BYTES: usize = 128;
 const VALUES_PER_HOOK_CHECK: u32 = 4096;
 
 /// Integers that the functions of one library table share.
-pub type Settings = [i32; 9];
+pub type Settings = [i32; 10];
 
 /// Lists functions of type `fn(&mut Stack) -> c_int`, which return the number of their results, as C functions.
 macro_rules! functions {
@@ -323,6 +323,42 @@ impl<'call> Stack<'call> {
             self.count_value();
         }
         Some((count, highest))
+    }
+
+    /// The length of the table on top, as the operator `#` finds it.
+    pub fn table_length(&self) -> i32 {
+        assert!(self.type_of(-1) == LUA_TTABLE);
+        // SAFETY: it is a table.
+        i32::try_from(unsafe { lua_objlen(self.state, -1) }).unwrap_or(i32::MAX)
+    }
+
+    /// Gives the new table on top a metatable of its own, in which the field `flag` is true.
+    pub fn set_metatable_flag(&mut self, flag: &CStr) {
+        assert!(self.type_of(-1) == LUA_TTABLE);
+        self.push_table(0, 1);
+        self.push_string(flag.to_bytes());
+        self.push_boolean(true);
+        self.set_entry(-3);
+        // SAFETY: both values are tables, and `popping` checks that the upper one is not pinned.
+        unsafe { lua_setmetatable(self.popping(1), -2) };
+    }
+
+    /// Whether the value on top has a metatable in which the field `flag` is neither nil nor false.
+    #[inline]
+    pub fn has_metatable_flag(&mut self, flag: &CStr) -> bool {
+        if !self.reserve(2) {
+            self.fail("stack overflow");
+        }
+        assert!(self.top > 0);
+        // SAFETY: there is a value, and space for its metatable and the field. Only the field stays, and is popped.
+        unsafe {
+            if luaL_getmetafield_(self.state, -1, flag.as_ptr()) == 0 {
+                return false;
+            }
+            let is_set = lua_toboolean(self.state, -1) != 0;
+            lua_pop(self.state, 1);
+            is_set
+        }
     }
 
     /// Pushes nil, and pins it with everything below.

@@ -2,10 +2,9 @@
 
 use super::optional_int;
 use crate::script::context::{Kind, STEP, charge, checkpoint, current};
-use crate::script::convert::plain_integer;
 use crate::script::lua::*;
 use crate::script::sandbox::{check_writable, is_proxy, resolve_proxy};
-use crate::types::numbers::parse_i64;
+use crate::types::numbers::{parse_i64, whole};
 
 /// Lua's default for both parameters of the collector.
 const COLLECTOR_PERCENT: f64 = 200.0;
@@ -170,10 +169,16 @@ unsafe extern "C-unwind" fn tonumber(l: State) -> c_int {
 /// Spares integers `sprintf`.
 unsafe extern "C-unwind" fn tostring(l: State) -> c_int {
     if lua_type(l, 1) == LUA_TNUMBER
-        && let Some(integer) = plain_integer(lua_tonumber(l, 1), 1e14)
+        && let Some(integer) = plain_integer(lua_tonumber(l, 1))
     {
         push_bytes(l, itoa::Buffer::new().format(integer).as_bytes());
         return 1;
     }
     call_replaced(l)
+}
+
+/// The integer that Lua's format `%.14g` prints for `number`, if it prints one.
+#[inline]
+fn plain_integer(number: f64) -> Option<i64> {
+    whole(number).filter(|whole| number.abs() < 1e14 && (*whole != 0 || number.is_sign_positive()))
 }

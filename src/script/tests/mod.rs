@@ -1,8 +1,10 @@
 //! The engine with a host that has no data: `ECHO x` replies `x`, `RAW x` replies the RESP in `x`, `DRAW n` generates an array.
 
 mod commands;
+mod newer_redis;
 mod runs;
 mod sandbox;
+mod scale;
 
 use std::sync::Arc;
 

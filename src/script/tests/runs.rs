@@ -20,7 +20,7 @@ fn results_are_those_of_redis() {
     let engine = &mut engine();
     for (expression, reply) in [
         ("{1.9, true, false, 1e30, nil, 2}", "*4 :1 :1 _ :-9223372036854775808"),
-        ("redis.call('ECHO', 0.1)", "$19 0.10000000000000001"),
+        ("redis.call('ECHO', 0.1)", "$3 0.1"),
         ("redis.call('ECHO', 2^53)", "$16 9007199254740992"),
         ("#redis.call('ECHO', ('x'):rep(50000))", ":50000"),
         ("#redis.call('DRAW', 2000)", ":2000"),

@@ -7,7 +7,9 @@ use std::ffi::c_int;
 
 use super::super::buffer::{Bytes, Nesting};
 use super::super::stack::{Stack, Value};
-use super::{DECODE_INVALID_NUMBERS, DECODE_MAX_DEPTH, ON, expect_one_argument, layout, number};
+use super::{
+    ARRAY_FLAG, DECODE_INVALID_NUMBERS, DECODE_MAX_DEPTH, MARK_DECODED_ARRAYS, ON, expect_one_argument, layout, number,
+};
 
 /// Nesting whatever the setting: where the Lua stack ends it in Redis.
 const MAX_DEPTH: usize = 7998;
@@ -70,10 +72,11 @@ pub fn decode(stack: &mut Stack) -> c_int {
         stack.fail("JSON parser does not support UTF-16 or UTF-32");
     }
     let lenient_numbers = settings[DECODE_INVALID_NUMBERS.index] == ON;
+    let marks_arrays = settings[MARK_DECODED_ARRAYS.index] == ON;
     let max_depth = MAX_DEPTH.min(settings[DECODE_MAX_DEPTH.index] as usize);
     let unescaped = &mut Bytes::new(stack);
     let mut nesting = Nesting::<Container>::new(stack);
-    let mut lexer = Lexer { stack, text, offset: 0, token_offset: 0, lenient_numbers, unescaped };
+    let mut lexer = Lexer { stack, text, offset: 0, token_offset: 0, lenient_numbers, marks_arrays, unescaped };
     loop {
         lexer.stack.count_value();
         if nesting.items().last().is_some_and(|container| container.is_object) {
@@ -97,6 +100,7 @@ pub fn decode(stack: &mut Stack) -> c_int {
                     continue;
                 }
                 lexer.stack.push_table(0, 0);
+                container.finish(&mut lexer);
             }
             token => lexer.unexpected(token, "value"),
         }
@@ -121,6 +125,7 @@ fn finish_value(lexer: &mut Lexer, nesting: &mut Nesting<Container>) -> bool {
         if !container.has_table {
             container.make_table(lexer.stack);
         }
+        container.finish(lexer);
         nesting.pop();
     }
     false
@@ -151,6 +156,14 @@ impl Container {
         }
     }
 
+    /// Completes the container, whose table is on top.
+    #[inline]
+    fn finish(self, lexer: &mut Lexer) {
+        if lexer.marks_arrays && !self.is_object {
+            lexer.stack.set_metatable_flag(ARRAY_FLAG);
+        }
+    }
+
     fn make_table(&mut self, stack: &mut Stack) {
         self.has_table = true;
         if !self.is_object {
@@ -176,6 +189,7 @@ struct Lexer<'a, 'call> {
     token_offset: usize,
     /// Accepts all that `strtod` does: hexadecimal, `inf`, `nan`, a leading plus or zero.
     lenient_numbers: bool,
+    marks_arrays: bool,
     unescaped: &'a mut Bytes<'call>,
 }
 

@@ -5,8 +5,8 @@ use std::ffi::c_int;
 use super::super::buffer::{Bytes, Nesting};
 use super::super::stack::{Settings, Stack, Value};
 use super::{
-    ENCODE_INVALID_NUMBERS, ENCODE_MAX_DEPTH, OFF, ON, PRECISION, SPARSE_CONVERT, SPARSE_RATIO, SPARSE_SAFE,
-    expect_one_argument, number,
+    ARRAY_FLAG, ENCODE_INVALID_NUMBERS, ENCODE_MAX_DEPTH, OFF, ON, PRECISION, SPARSE_CONVERT, SPARSE_RATIO,
+    SPARSE_SAFE, expect_one_argument, number,
 };
 
 /// For each byte the letter of its escape sequence, or zero.
@@ -85,14 +85,7 @@ fn open_table<'call>(
     if depth > settings[ENCODE_MAX_DEPTH.index] as usize || !stack.reserve(3) {
         stack.fail(format_args!("Cannot serialise, excessive nesting ({depth})"));
     }
-    let array_length = stack.array_shape().and_then(|(count, highest)| {
-        let ratio = settings[SPARSE_RATIO.index];
-        let sparse = ratio > 0 && highest > count.saturating_mul(ratio) && highest > settings[SPARSE_SAFE.index];
-        if sparse && settings[SPARSE_CONVERT.index] == OFF {
-            refuse(stack, "table", "excessively sparse array");
-        }
-        (count > 0 && !sparse).then_some(highest)
-    });
+    let array_length = array_length(stack, settings);
     if array_length.is_some() {
         output.push(stack, b'[');
     } else {
@@ -100,6 +93,21 @@ fn open_table<'call>(
         stack.push_nil();
     }
     Container { array_length, written: 0 }
+}
+
+/// The number of elements with which the table on top is written, or `None` if it is written as an object.
+#[inline]
+fn array_length(stack: &mut Stack, settings: &Settings) -> Option<i32> {
+    if stack.has_metatable_flag(ARRAY_FLAG) {
+        return Some(stack.table_length());
+    }
+    let (count, highest) = stack.array_shape()?;
+    let ratio = settings[SPARSE_RATIO.index];
+    let sparse = ratio > 0 && highest > count.saturating_mul(ratio) && highest > settings[SPARSE_SAFE.index];
+    if sparse && settings[SPARSE_CONVERT.index] == OFF {
+        refuse(stack, "table", "excessively sparse array");
+    }
+    (count > 0 && !sparse).then_some(highest)
 }
 
 /// Pushes the container's next value, if it has one, and writes what comes before it.

@@ -1,8 +1,10 @@
 //! The order in which to fill a table of its final size so that it equals one that grew key by key.
 //!
 //! The order of `pairs` depends on how keys collided, and so on each rehash along the way. Replaying those on a few
-//! bytes is much cheaper than letting Lua do them. This follows `lstring.c` and `ltable.c` of Lua 5.1.5; if they
-//! changed, only the order would differ.
+//! bytes is much cheaper than letting Lua do them. This follows `ltable.c` of Lua 5.1.5; if that changed, only the
+//! order would differ.
+
+use crate::script::strings;
 
 /// A power of two. The search for repeated keys is quadratic in it.
 pub const MAX_KEYS: usize = 16;
@@ -16,7 +18,7 @@ pub fn plan(keys: &[&[u8]]) -> (u8, [u8; MAX_KEYS]) {
     let final_size = keys.len().next_power_of_two();
     let mut hashes = [0; MAX_KEYS / 2];
     for (hash, key) in hashes.iter_mut().zip(&keys[..final_size / 2]) {
-        *hash = string_hash(key) as usize;
+        *hash = strings::hash(key) as usize;
     }
     for exponent in 1..final_size.ilog2() {
         rehash(&mut order[..1 << exponent], &hashes);
@@ -44,14 +46,4 @@ fn rehash(order: &mut [u8], hashes: &[usize]) {
     for (index, key) in order.iter_mut().enumerate() {
         *key = nodes[last - index];
     }
-}
-
-fn string_hash(string: &[u8]) -> u32 {
-    let step = string.len() / 32 + 1;
-    let (mut hash, mut end) = (string.len() as u32, string.len());
-    while end >= step {
-        hash ^= (hash << 5).wrapping_add(hash >> 2).wrapping_add(string[end - 1].into());
-        end -= step;
-    }
-    hash
 }

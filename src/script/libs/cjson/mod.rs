@@ -5,7 +5,7 @@ mod encode;
 mod layout;
 mod number;
 
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 
 use mlua_sys::lua_State;
 
@@ -39,7 +39,12 @@ const PRECISION: Setting = Setting { index: 5, values: Values::Range(1, 14) };
 const KEEP_BUFFER: Setting = Setting { index: 6, values: SWITCH };
 const ENCODE_INVALID_NUMBERS: Setting = Setting { index: 7, values: Values::Names(&["off", "on", "null"]) };
 const DECODE_INVALID_NUMBERS: Setting = Setting { index: 8, values: SWITCH };
-const DEFAULTS: Settings = [OFF, 2, 10, 1000, 1000, 14, ON, OFF, ON];
+/// Decoded arrays get a metatable with [`ARRAY_FLAG`], as in Redis 8.
+const MARK_DECODED_ARRAYS: Setting = Setting { index: 9, values: SWITCH };
+const DEFAULTS: Settings = [OFF, 2, 10, 1000, 1000, 14, ON, OFF, ON, OFF];
+
+/// A table whose metatable has this field is encoded as an array, even if it is empty.
+const ARRAY_FLAG: &CStr = c"__is_cjson_array";
 
 /// Pushes the library's table.
 ///
@@ -62,6 +67,7 @@ fn library(stack: &mut Stack) -> c_int {
             "encode_keep_buffer" => |stack| configure(stack, &[KEEP_BUFFER]),
             "encode_invalid_numbers" => |stack| configure(stack, &[ENCODE_INVALID_NUMBERS]),
             "decode_invalid_numbers" => |stack| configure(stack, &[DECODE_INVALID_NUMBERS]),
+            "decode_array_with_array_mt" => |stack| configure(stack, &[MARK_DECODED_ARRAYS]),
             "new" => library,
         },
         &[("_NAME", "cjson"), ("_VERSION", "2.1.0")],
