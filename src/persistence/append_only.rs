@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use tracing::warn;
 
 use super::manifest::{Entry, Manifest};
-use super::{Error, Storage};
+use super::{Error, Storage, side_files};
 use crate::rdb::{SIGNATURE_BYTES, has_signature};
 use names::Names;
 
@@ -28,6 +28,16 @@ pub(super) const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
 /// The most pieces that are handed to the kernel at once: its limit.
 const MAX_PIECES: usize = 1024;
+
+/// The path of the manifest, relative to `dir`.
+pub fn manifest_name(dir_name: &str, file_name: &str) -> String {
+    Names::new(dir_name, file_name).manifest()
+}
+
+/// The path of a base that is being written, relative to `dir`.
+pub(super) fn new_base_name(dir_name: &str, file_name: &str) -> String {
+    Names::new(dir_name, file_name).new_base()
+}
 
 /// What a part begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,6 +137,7 @@ impl<S: Storage> AppendOnly<S> {
         if !manifest.history.is_empty() {
             files.write_manifest().and_then(|()| files.ensure_manifest()).map_err(|error| files.error(error))?;
         }
+        files.keep_unlisted(&manifest.history).map_err(|error| files.error(error))?;
         files.remove_leftovers(&manifest.history);
         Ok(Some(files))
     }
@@ -457,6 +468,10 @@ impl<S: Storage> AppendOnly<S> {
             Ok((len, if has_signature(&begins) { Kind::Rdb } else { Kind::Commands }))
         });
         match looked {
+            // Read as commands, it would pass for an empty data set.
+            Ok((0, _)) if entry.name.ends_with(".base.rdb") => {
+                Err(Error::io(self.storage.path(&name), io::Error::other("it has 0 bytes. Restore it from a backup.")))
+            }
             Ok((len, kind)) => Ok(Piece { entry, kind, len }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::Missing {
                 manifest: self.storage.path(&self.names.manifest()),
@@ -513,6 +528,34 @@ impl<S: Storage> AppendOnly<S> {
         if !self.settled {
             self.storage.sync_folder(&self.names.folder)?;
             self.settled = true;
+        }
+        Ok(())
+    }
+
+    /// Renames increments that are later than those of the manifest. A crash can leave one, but so can a manifest that
+    /// lost its last line, and then it is the only copy of its writes.
+    fn keep_unlisted(&self, history: &[Entry]) -> io::Result<()> {
+        const SUFFIX: &str = "unlisted";
+        let names = self.storage.list(&self.names.folder)?;
+        let is_unfinished_base = |name: &String| {
+            self.names.within(name) == self.names.new_base() || *name == self.names.base(self.next_base)
+        };
+        if names.iter().any(is_unfinished_base) {
+            return Ok(()); // they follow that base, and are useless without it
+        }
+        let listed = || self.increments.iter().map(|piece| &piece.entry).chain(history);
+        for name in names.iter().filter(|name| self.names.increment_number(name) >= Some(self.next_increment)) {
+            let path = self.names.within(name);
+            if listed().any(|entry| entry.name == *name) || self.storage.length(&path)? == 0 {
+                continue;
+            }
+            let mut sides = side_files::endings(SUFFIX).map(|ending| format!("{name}{ending}"));
+            let side = sides.find(|side| !names.contains(side)).ok_or_else(|| side_files::too_many(SUFFIX))?;
+            self.storage.rename(&path, &self.names.within(&side))?;
+            self.storage.sync_folder(&self.names.folder)?;
+            warn!(
+                "The manifest of the append-only file does not list {name}. It is not loaded, and is kept as {side}."
+            );
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ pub struct Lock {
     /// Holds the kernel's lock as long as it is open.
     _file: File,
     path: PathBuf,
+    killed_pid: Option<u32>,
 }
 
 impl Lock {
@@ -30,13 +31,19 @@ impl Lock {
         let lock = lock_file(&path::absolute(path).map_err(|error| Error::io(path, error))?);
         match claim(&lock) {
             Ok(Some(mut file)) => {
+                let killed_pid = holder(&lock).split(' ').nth(1).and_then(|pid| pid.parse().ok());
                 // Who cannot write it down holds the lock all the same.
                 let _ = file.set_len(0).and_then(|()| file.write_all(own_name().as_bytes()));
-                Ok(Lock { _file: file, path: lock })
+                Ok(Lock { _file: file, path: lock, killed_pid })
             }
             Ok(None) => Err(Error::Held { path: path.to_owned(), holder: holder(&lock) }),
             Err(error) => Err(Error::io(lock, error)),
         }
+    }
+
+    /// The ID of the process that held the lock last, if it ended without releasing it.
+    pub fn killed_pid(&self) -> Option<u32> {
+        self.killed_pid
     }
 
     /// Whether it locks what has this path.
@@ -73,6 +80,17 @@ pub(super) fn claim(path: &Path) -> io::Result<Option<File>> {
             Ok(_) | Err(_) => {}
         }
     }
+}
+
+/// Removes a file that its writer has [`claim`]ed, if the writer is gone. Returns whether it did. On a file system
+/// without locks that cannot be known, and the file stays.
+pub(super) fn remove_if_unlocked(path: &Path) -> io::Result<bool> {
+    let remove = || {
+        let file = OpenOptions::new().write(true).open(path)?;
+        let is_dead = sys::try_lock(&file).is_ok() && same(&fs::metadata(path)?, &file.metadata()?);
+        if is_dead { fs::remove_file(path).map(|()| true) } else { Ok(false) }
+    };
+    remove().or_else(|error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(false) } else { Err(error) })
 }
 
 fn same(a: &fs::Metadata, b: &fs::Metadata) -> bool {

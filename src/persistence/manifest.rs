@@ -36,11 +36,16 @@ impl fmt::Display for BadLine {
     }
 }
 
+/// Removes the mark that some editors put before text.
+pub(super) fn without_byte_order_mark(text: &[u8]) -> &[u8] {
+    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+}
+
 impl Manifest {
     pub fn parse(text: &[u8]) -> Result<Manifest, BadLine> {
         let mut manifest = Manifest::default();
         let mut count = 0;
-        for line in text.split(|&byte| byte == b'\n') {
+        for line in without_byte_order_mark(text).split(|&byte| byte == b'\n') {
             count += 1;
             if !line.starts_with(b"#") && !line.trim_ascii().is_empty() {
                 manifest.read_line(line).map_err(|what| BadLine { line: count, what })?;

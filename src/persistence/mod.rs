@@ -10,6 +10,7 @@
 //! - [`AppendOnly`] is the append-only file: base, increments, manifest
 //! - [`SnapshotFile`] is an RDB file on its way
 //! - [`Lock`] keeps two processes from writing the same files
+//! - [`side_files`] keep what is cut off or overwritten; [`leftovers`] removes temporary files of killed processes
 //! - [`Annotation`] is a line between commands that says to which time, or to which place in a replication stream, the next bytes belong
 //! - [`check`] is `basalt check-rdb` and `basalt check-aof`
 //!
@@ -24,9 +25,11 @@ pub mod check;
 mod error;
 #[cfg(test)]
 pub mod forgetful;
+pub mod leftovers;
 pub mod lock;
 pub mod manifest;
 pub mod schedule;
+pub mod side_files;
 pub mod snapshot_file;
 pub mod storage;
 
@@ -35,5 +38,5 @@ pub use aof_writer::AofWriter;
 pub use append_only::{AppendOnly, Kind, Part};
 pub use error::Error;
 pub use lock::Lock;
-pub use snapshot_file::{SnapshotFile, Syncs};
+pub use snapshot_file::{Destination, Destinations, SnapshotFile, Syncs};
 pub use storage::{Disk, Storage};

@@ -3,9 +3,14 @@
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::mem;
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::lock;
+use super::storage::sync_parent;
+
+/// Tells Basalt's temporary snapshots, which are locked while they are written, from Redis's, which are not.
+pub(super) const TEMPORARY_PREFIX: &str = "temp-basalt-";
 
 /// As much as is written between two syncs, so that the last one is short: Redis's `REDIS_AUTOSYNC_BYTES`.
 const SYNC_BYTES: u64 = 4 << 20;
@@ -29,12 +34,12 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Begins one as `temp-<pid>.rdb`, for [`Self::rename_to`] in the same folder.
+    /// Begins one as `temp-basalt-<pid>.rdb`, for [`Self::rename_to`] in the same folder.
     pub fn in_folder(folder: &Path, syncs: Syncs) -> io::Result<SnapshotFile> {
         // In a folder that containers share, other processes may have the same ID. What none of them holds was left behind by one that has ended.
         let pid = std::process::id();
-        let names =
-            std::iter::once(format!("temp-{pid}.rdb")).chain((1..).map(|number| format!("temp-{pid}-{number}.rdb")));
+        let names = std::iter::once(format!("{TEMPORARY_PREFIX}{pid}.rdb"))
+            .chain((1..).map(|number| format!("{TEMPORARY_PREFIX}{pid}-{number}.rdb")));
         for name in names {
             if let Some(begun) = SnapshotFile::try_at(folder.join(name), syncs)? {
                 return Ok(begun);
@@ -79,11 +84,12 @@ impl SnapshotFile {
 
     /// The file is whole: when this returns it is on disk, in place of what had that name. Its length.
     pub fn rename_to(mut self, path: &Path) -> io::Result<u64> {
-        self.sync()?;
+        if self.synced < self.written {
+            self.sync()?;
+        }
         fs::rename(&self.path, path)?;
         self.path = PathBuf::new();
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(folder)?.sync_all()?;
+        sync_parent(path)?;
         Ok(self.written)
     }
 
@@ -105,9 +111,75 @@ impl Drop for SnapshotFile {
     }
 }
 
+/// Orders the snapshots of a node, which different threads write, so that an older one never replaces a newer one.
+#[derive(Default)]
+pub struct Destinations {
+    count: u64,
+    /// The number and path of the last snapshot that was installed.
+    installed: Arc<Mutex<(u64, PathBuf)>>,
+}
+
+impl Destinations {
+    /// The destination of a snapshot that is newer than all before. A later change of `dir` does not affect it.
+    pub fn next(&mut self, path: &Path) -> io::Result<Destination> {
+        self.count += 1;
+        let installed = self.installed.clone();
+        Ok(Destination { path: path::absolute(path)?, manifest: None, number: self.count, installed })
+    }
+}
+
+/// Where one snapshot goes.
+#[derive(Clone)]
+pub struct Destination {
+    pub path: PathBuf,
+    /// The manifest of an append-only file that has the snapshot's writes too. It gets the snapshot's modification time,
+    /// so that the next start does not take the append-only file for stale.
+    pub manifest: Option<PathBuf>,
+    number: u64,
+    installed: Arc<Mutex<(u64, PathBuf)>>,
+}
+
+impl Destination {
+    pub fn create(&self, syncs: Syncs) -> io::Result<SnapshotFile> {
+        SnapshotFile::in_folder(self.path.parent().unwrap_or(Path::new(".")), syncs)
+    }
+
+    /// Puts the whole file in place and on disk, unless a newer one is there. Returns its length.
+    pub fn install(&self, mut file: SnapshotFile) -> io::Result<u64> {
+        file.sync()?;
+        let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
+        if installed.0 > self.number && installed.1 == self.path {
+            return Ok(file.written);
+        }
+        if let Some(manifest) = &self.manifest {
+            // A failure only costs a needless warning at the next start.
+            let _ = file.file.get_ref().metadata().and_then(|own| File::open(manifest)?.set_modified(own.modified()?));
+        }
+        let len = file.rename_to(&self.path)?;
+        *installed = (self.number, self.path.clone());
+        Ok(len)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_older_snapshot_that_finishes_later_is_dropped() {
+        let folder = std::env::temp_dir().join(format!("basalt-destinations-{}", std::process::id()));
+        fs::create_dir_all(&folder).unwrap();
+        let (path, mut destinations) = (folder.join("dump.rdb"), Destinations::default());
+        let [older, newer] = [(); 2].map(|()| destinations.next(&path).unwrap());
+        for (destination, text) in [(newer, b"newer"), (older, b"older")] {
+            let mut file = destination.create(Syncs::AtTheEnd).unwrap();
+            file.write(text).unwrap();
+            destination.install(file).unwrap();
+        }
+        assert_eq!(fs::read(&path).unwrap(), b"newer");
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+        fs::remove_dir_all(&folder).unwrap();
+    }
 
     #[test]
     fn only_a_whole_file_gets_the_name() {
@@ -127,7 +199,7 @@ mod tests {
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
         // Left behind by a process that was killed.
-        let old = folder.join(format!("temp-{}.rdb", std::process::id()));
+        let old = folder.join(format!("{TEMPORARY_PREFIX}{}.rdb", std::process::id()));
         fs::write(&old, "something longer").unwrap();
         let mut again = SnapshotFile::in_folder(&folder, Syncs::AtTheEnd).unwrap();
         again.write(b"short").unwrap();

@@ -6,11 +6,17 @@
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Permissions, less those that the umask takes away: Redis's.
 pub const FILE_MODE: u32 = 0o644;
 const FOLDER_MODE: u32 = 0o755;
+
+/// Puts the name of a file on disk.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::open(folder)?.sync_all()
+}
 
 pub trait Storage {
     /// A file to append to.

@@ -70,6 +70,16 @@ pub enum Reason {
     },
 }
 
+impl Reason {
+    /// Whether another server may well have written this, so that it is no sign of damage.
+    pub fn is_unsupported(self) -> bool {
+        match self {
+            Reason::Type(kind) => super::value::type_name(kind).is_some(),
+            _ => matches!(self, Reason::Version(_) | Reason::ModuleData { .. } | Reason::OldFunctions),
+        }
+    }
+}
+
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {

@@ -55,7 +55,7 @@ pub use clients::pauses::{Hold, Pause};
 pub use cluster::migration;
 pub use data::{loading, snapshot};
 pub use message::{Arrival, Handover, Message, Notice};
-pub use replication::{barrier, control, orders, role};
+pub use replication::{barrier, control, orders, replay, role};
 pub use shared::Shared;
 
 use crate::base::clock;

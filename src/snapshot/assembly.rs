@@ -310,6 +310,13 @@ pub fn empty_rdb(header: &SnapshotHeader, replication_id: &str, offset: u64) -> 
     bytes
 }
 
+/// A snapshot without keys and without a position in the replication stream, for the file after FLUSHALL.
+pub fn flushed_rdb(header: &SnapshotHeader, has_checksum: bool) -> Vec<u8> {
+    let (writer, mut bytes) = rdb_head(header, None, false, has_checksum);
+    bytes.extend(writer.finish());
+    bytes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -46,6 +46,11 @@ impl Names {
         self.within(&format!("temp-{}.{what}", self.file))
     }
 
+    /// The number in the name of an increment.
+    pub fn increment_number(&self, name: &str) -> Option<u64> {
+        name.strip_prefix(&self.file)?.strip_prefix('.')?.strip_suffix(".incr.aof")?.parse().ok()
+    }
+
     pub fn is_temporary(&self, name: &str) -> bool {
         let rest = name.strip_prefix("temp-").and_then(|rest| rest.strip_prefix(&self.file));
         rest.is_some_and(|rest| rest.starts_with('.'))

@@ -213,7 +213,8 @@ impl History {
         self.made = found;
         self.has_base = true;
         self.is_synced();
-        let names = self.disk.list(FOLDER).unwrap();
+        let mut names = self.disk.list(FOLDER).unwrap();
+        names.retain(|name| !name.contains(".unlisted"));
         assert_eq!(names.len(), 1 + self.files().parts().len(), "something is left over: {names:?}");
     }
 }

@@ -6,12 +6,14 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use super::commands::{End, Scan, scan};
+use super::conversion::{ADVICE, conversion};
 use super::rdb;
 use super::source::Source;
 use crate::base::clock;
 use crate::base::sys::MappedFile;
 use crate::persistence::append_only::MAX_MANIFEST_BYTES;
-use crate::persistence::manifest::Manifest;
+use crate::persistence::manifest::{Manifest, without_byte_order_mark};
+use crate::persistence::side_files;
 use crate::rdb::{SIGNATURE_BYTES, has_signature};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -126,13 +128,19 @@ impl Session<'_> {
             writeln!(self.out, "RDB preamble is OK, proceeding with AOF tail...")?;
         }
         let scan = scan(&mut source, from, self.options.until_s);
+        if let End::Damaged(flaw) = &scan.end
+            && let Some(conversion) = conversion(source.rest(flaw.at as usize))
+        {
+            let (name, at) = (&part.name, flaw.at);
+            return self.refuse(format_args!("[offset {at}] AOF {name} is not valid: {conversion}. {ADVICE}"));
+        }
         self.conclude(part, &file, source.len(), &scan)
     }
 
     /// Says what was found, and does what is to be done about it.
     fn conclude(&mut self, part: &Part<'_>, file: &File, size: usize, scan: &Scan) -> io::Result<bool> {
         let Part { name, kind, .. } = part;
-        let Scan { whole_bytes, line, end } = scan;
+        let Scan { whole_bytes, line, end, .. } = scan;
         match (end, self.options.until_s) {
             (End::Later, Some(until_s)) => return self.cut_to_time(part, file, *whole_bytes, until_s),
             (End::Whole, Some(until_s)) => writeln!(self.out, "Truncate nothing in AOF {name} to timestamp {until_s}")?,
@@ -164,7 +172,7 @@ impl Session<'_> {
         if !answer.first().is_some_and(|byte| byte.eq_ignore_ascii_case(&b'y')) {
             return self.refuse(format_args!("Aborting..."));
         }
-        self.cut(name, file, *whole_bytes, format_args!("Successfully truncated AOF {name}"))
+        self.cut(part, file, *whole_bytes, format_args!("Successfully truncated AOF {name}"))
     }
 
     fn cut_to_time(&mut self, part: &Part<'_>, file: &File, len: usize, until_s: u64) -> io::Result<bool> {
@@ -178,10 +186,17 @@ impl Session<'_> {
                  To do it all the same, take the files behind it out of the manifest first."
             ));
         }
-        self.cut(name, file, len, format_args!("Successfully truncated AOF {name} to timestamp {until_s}"))
+        self.cut(part, file, len, format_args!("Successfully truncated AOF {name} to timestamp {until_s}"))
     }
 
-    fn cut(&mut self, name: &str, file: &File, len: usize, done: std::fmt::Arguments<'_>) -> io::Result<bool> {
+    fn cut(&mut self, part: &Part<'_>, file: &File, len: usize, done: std::fmt::Arguments<'_>) -> io::Result<bool> {
+        let name = &part.name;
+        match side_files::keep_tail(part.path, len as u64) {
+            Ok(side) => writeln!(self.out, "The bytes from offset {len} on are kept in {}", side.display())?,
+            Err(error) => {
+                return self.refuse(format_args!("Failed to truncate AOF {name}: its end cannot be kept: {error}"));
+            }
+        }
         if let Err(error) = file.set_len(len as u64).and_then(|()| file.sync_all()) {
             return self.refuse(format_args!("Failed to truncate AOF {name}: {error}"));
         }
@@ -192,7 +207,7 @@ impl Session<'_> {
 
 /// Whether the first line that is no comment is one of a manifest.
 fn is_manifest(text: &[u8]) -> bool {
-    let mut lines = text.split(|&byte| byte == b'\n');
+    let mut lines = without_byte_order_mark(text).split(|&byte| byte == b'\n');
     lines.find(|line| !line.starts_with(b"#")).is_some_and(|line| line.starts_with(b"file"))
 }
 

@@ -8,6 +8,10 @@ use crate::types::numbers::parse_i64;
 /// The longest line with a number that is understood.
 const MAX_NUMBER_LINE_BYTES: usize = 32;
 
+/// How many possible beginnings of a command are tried at the end of a file. The last command has one, plus any in its
+/// arguments.
+const MAX_COMMAND_STARTS: usize = 16;
+
 /// How far an append-only file was followed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
@@ -16,6 +20,8 @@ pub struct Scan {
     /// The number of the line that begins there. An argument is a line, whatever it has in it.
     pub line: u64,
     pub end: End,
+    /// The only damage is that the file ends too early, as after a crash.
+    pub is_torn: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,11 +39,12 @@ struct Scanner<'s, 'a> {
     line: u64,
     /// Where the transaction begins that has not ended yet.
     transaction: Option<usize>,
+    is_torn: bool,
 }
 
 /// Follows the commands from `from` on, as far as they were run by `until`, in Unix time.
 pub fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan {
-    let mut scanner = Scanner { source, at: from, line: 1, transaction: None };
+    let mut scanner = Scanner { source, at: from, line: 1, transaction: None, is_torn: false };
     loop {
         let (whole_bytes, line) = (scanner.at, scanner.line);
         let mut next = scanner.step(until_s);
@@ -49,7 +56,7 @@ pub fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan 
             Ok(Some(end)) => end,
             Err(flaw) => End::Damaged(flaw),
         };
-        return Scan { whole_bytes, line, end };
+        return Scan { whole_bytes, line, end, is_torn: scanner.is_torn };
     }
 }
 
@@ -57,6 +64,7 @@ impl<'a> Scanner<'_, 'a> {
     /// Takes one command or line, or says why there is none to take.
     fn step(&mut self, until_s: Option<u64>) -> Result<Option<End>, Flaw> {
         if !self.source.reach(self.at + 1)? {
+            self.is_torn = self.transaction.is_some();
             return match self.transaction {
                 Some(begin) => self.flaw(format!("the file ends before the EXEC of the MULTI at byte {begin}")),
                 None => Ok(Some(End::Whole)),
@@ -116,13 +124,21 @@ impl<'a> Scanner<'_, 'a> {
         let left = self.source.len() - self.at;
         let Some(len) = usize::try_from(len).ok().filter(|len| len.checked_add(2).is_some_and(|len| len <= left))
         else {
-            return self.flaw(format!("an argument of {len} bytes was announced, and the file ends after {left}"));
+            self.source.reach(self.source.len())?;
+            let rest = self.source.rest(self.at);
+            let what = format!("an argument of {len} bytes was announced, and the file ends after {left}");
+            if ends_with_command(rest) {
+                return self.flaw(format!("{what}, with whole commands: the length is probably wrong"));
+            }
+            self.is_torn = left as u64 <= len || rest.ends_with(b"\r");
+            return self.flaw(what);
         };
         self.source.reach(self.at + len + 2)?;
         let (argument, behind) = self.source.rest(self.at).split_at(len);
         if !behind.starts_with(b"\r\n") {
             self.at += len;
-            return self.flaw(format!("expected the end of an argument, read {}", self.next_bytes()));
+            let hint = "was a value edited, or were line ends converted?";
+            return self.flaw(format!("expected the end of an argument, read {} ({hint})", self.next_bytes()));
         }
         self.at += len + 2;
         self.line += 1;
@@ -143,6 +159,11 @@ impl<'a> Scanner<'_, 'a> {
                 return self.flaw(format!("no line ends within {max} bytes: {}", self.next_bytes()));
             }
             if !self.source.more(1)? {
+                self.is_torn = match rest.strip_suffix(b"\r").unwrap_or(rest) {
+                    [b'#', text @ ..] => !text.contains(&b'\r'),
+                    [b'*' | b'$', digits @ ..] => digits.iter().all(u8::is_ascii_digit),
+                    other => other.is_empty(),
+                };
                 return self.flaw(format!("the file ends in the middle of a line: {}", self.next_bytes()));
             }
         }
@@ -155,6 +176,38 @@ impl<'a> Scanner<'_, 'a> {
     fn flaw<T>(&self, what: String) -> Result<T, Flaw> {
         Err(Flaw { at: self.at as u64, what })
     }
+}
+
+/// Whether `bytes` end with a whole command on lines of its own, perhaps followed by annotations. The end of a torn
+/// value hardly ever does.
+fn ends_with_command(mut bytes: &[u8]) -> bool {
+    let last_line = |bytes: &[u8]| bytes.windows(2).rposition(|pair| pair == b"\r\n").map_or(0, |end| end + 2);
+    while let Some(lines) = bytes.strip_suffix(b"\r\n")
+        && Annotation::parse(&lines[last_line(lines)..]).is_some()
+    {
+        bytes = &lines[..last_line(lines)];
+    }
+    let is_command = |command: &[u8]| {
+        let mut rest = command;
+        let mut is_whole = || {
+            for _ in 0..take_number(&mut rest, b'*')? {
+                let len = take_number(&mut rest, b'$')?;
+                rest = rest.get(len..)?.strip_prefix(b"\r\n")?;
+            }
+            Some(rest.is_empty())
+        };
+        is_whole() == Some(true)
+    };
+    let starts = bytes.windows(3).enumerate().rev().filter(|(_, start)| *start == b"\r\n*");
+    bytes.ends_with(b"\r\n") && starts.take(MAX_COMMAND_STARTS).any(|(at, _)| is_command(&bytes[at + 2..]))
+}
+
+/// Removes a line of `prefix` and a number from the front of `bytes`.
+fn take_number(bytes: &mut &[u8], prefix: u8) -> Option<usize> {
+    let rest = bytes.strip_prefix(&[prefix])?;
+    let (digits, rest) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    *bytes = rest.strip_prefix(b"\r\n")?;
+    usize::try_from(parse_i64(digits)?).ok()
 }
 
 #[cfg(test)]
@@ -171,8 +224,8 @@ mod tests {
     #[test]
     fn commands_and_lines_between_them_are_followed() {
         let text = format!("#TS:5\r\n{SET}*1\r\n$5\r\nmulti\r\n{SET}#x\r\n*1\r\n$4\r\nEXEC\r\n");
-        assert_eq!(scan_text(&text, None), Scan { whole_bytes: text.len(), line: 23, end: End::Whole });
-        assert_eq!(scan_text("", None), Scan { whole_bytes: 0, line: 1, end: End::Whole });
+        assert_eq!(scan_text(&text, None), Scan { whole_bytes: text.len(), line: 23, end: End::Whole, is_torn: false });
+        assert_eq!(scan_text("", None), Scan { whole_bytes: 0, line: 1, end: End::Whole, is_torn: false });
     }
 
     #[test]
@@ -221,7 +274,9 @@ mod tests {
         fn a_cut_file_is_whole_up_to_the_cut(cut in 0..200usize) {
             let text = SET.repeat(8);
             let cut = cut.min(text.len());
-            prop_assert_eq!(scan_text(&text[..cut], None).whole_bytes, cut / SET.len() * SET.len());
+            let scan = scan_text(&text[..cut], None);
+            prop_assert_eq!(scan.whole_bytes, cut / SET.len() * SET.len());
+            prop_assert_eq!(scan.is_torn, cut % SET.len() != 0);
         }
     }
 }

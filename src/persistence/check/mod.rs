@@ -4,9 +4,11 @@
 //! - exit codes, questions, and the lines that scripts look for are those of redis-check-rdb and redis-check-aof
 //! - a file may hold anything and be of any length: it is mapped, not read into memory
 //! - nothing is changed but the end of an append-only file, and only where `--fix` or `--truncate-to-timestamp` says so
+//! - what is cut off is kept in a side file
 
 pub mod aof;
 pub mod commands;
+pub mod conversion;
 pub mod rdb;
 pub mod source;
 

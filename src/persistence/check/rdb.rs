@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use super::conversion::{ADVICE, conversion};
 use super::source::{Flaw, Source};
 use crate::rdb::{Item, Reader, Reason, Record};
 use crate::resp::parser::MAX_BULK_BYTES;
@@ -42,10 +43,10 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
     writeln!(out, "[offset 0] Checking RDB file {name}")?;
     let mut reader = Reader::new(MAX_BULK_BYTES, true);
     let (mut counts, mut at) = (Counts::default(), 0);
-    let flaw = loop {
+    let (flaw, is_unsupported) = loop {
         let length = match item_length(source, &mut reader, at) {
             Ok(length) => length,
-            Err(flaw) => break flaw,
+            Err(failure) => break failure,
         };
         let mut bytes = &source.rest(at)[..length];
         let behind = at + length;
@@ -60,7 +61,8 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
             }
             Ok(Some(Item::Record { record, .. })) => {
                 if let Err(reason) = decode(&record) {
-                    break Flaw { at: at as u64, what: format!("the value of {}: {reason}", shown(&record.key)) };
+                    let what = format!("the value of {}: {reason}", shown(&record.key));
+                    break (Flaw { at: at as u64, what }, reason.is_unsupported());
                 }
                 counts.add(&record, now_ms);
             }
@@ -76,8 +78,10 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
                 | Item::SlotImport
                 | Item::FunctionLibrary { .. },
             )) => {}
-            Ok(None) => break Flaw { at: at as u64, what: "the data goes on behind its end".to_owned() },
-            Err(error) => break Flaw { at: error.offset, what: error.reason.to_string() },
+            Ok(None) => break (Flaw { at: at as u64, what: "the data goes on behind its end".to_owned() }, false),
+            Err(error) => {
+                break (Flaw { at: error.offset, what: error.reason.to_string() }, error.reason.is_unsupported());
+            }
         }
         at = behind;
     };
@@ -88,12 +92,18 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
         writeln!(out, "[additional info] What was being read begins at byte {at}: {}", shown(begins))?;
     }
     counts.tell(out)?;
-    writeln!(out, "Restore the file from a backup, or copy one from a replica: redis-cli -h REPLICA --rdb FILE")?;
+    if let Some(conversion) = conversion(source.rest(0)) {
+        writeln!(out, "The file cannot be read because {conversion}. {ADVICE}")?;
+    } else if is_unsupported {
+        writeln!(out, "The file may be sound, but has data that Basalt does not support.")?;
+    } else {
+        writeln!(out, "Restore the file from a backup, or copy one from a replica: redis-cli -h REPLICA --rdb FILE")?;
+    }
     Ok(None)
 }
 
-/// How long the item is that begins at `at`.
-fn item_length(source: &mut Source<'_>, reader: &mut Reader, at: usize) -> Result<usize, Flaw> {
+/// How long the item is that begins at `at`. An error also says whether the item is merely unsupported.
+fn item_length(source: &mut Source<'_>, reader: &mut Reader, at: usize) -> Result<usize, (Flaw, bool)> {
     loop {
         let mut rest = source.rest(at);
         match reader.item_length(rest) {
@@ -101,14 +111,14 @@ fn item_length(source: &mut Source<'_>, reader: &mut Reader, at: usize) -> Resul
             Err(reason @ Reason::Incomplete { missing }) => {
                 // Grows with the item, so that a long one is not gone through too often.
                 let wanted = usize::try_from(missing).unwrap_or(usize::MAX).max(rest.len() / 2);
-                if !source.more(wanted)? {
-                    return Err(Flaw { at: source.len() as u64, what: reason.to_string() });
+                if !source.more(wanted).map_err(|flaw| (flaw, false))? {
+                    return Err((Flaw { at: source.len() as u64, what: reason.to_string() }, false));
                 }
             }
             Err(reason) => {
                 // Knows the place as well.
                 let at = reader.next(&mut rest).err().map_or(at as u64, |error| error.offset);
-                return Err(Flaw { at, what: reason.to_string() });
+                return Err((Flaw { at, what: reason.to_string() }, reason.is_unsupported()));
             }
         }
     }

@@ -25,8 +25,8 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Args, OwnedArgs, Proto, write_command};
 use crate::runtime::SocketId;
 use crate::session::batch::{self, Batch, Origin};
-use crate::shard::Route;
 use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, SPARE_BUFFERS};
+use crate::shard::{Route, replay};
 use crate::slots::{self, SlotMap};
 
 /// Commands that shards may have and not have answered. Beyond, the stream waits until half is answered.
@@ -79,20 +79,7 @@ impl std::fmt::Display for FollowError {
 impl FollowError {
     /// Whether writes of the replica's own clients can have caused it. They cannot if a command or one of its arguments is not understood.
     pub fn may_depend_on_data(&self) -> bool {
-        /// How handlers refuse an option or a payload that they do not know.
-        const NOT_UNDERSTOOD: [&str; 10] = [
-            "ERR syntax error",
-            "ERR unknown ",
-            "ERR Unsupported option",
-            "ERR Unrecognized ",
-            "ERR wrong number of ",
-            "ERR Mandatory argument",
-            "ERR Invalid condition",
-            "ERR Invalid stream ID",
-            "ERR DUMP payload version",
-            "ERR Bad data format",
-        ];
-        matches!(self, FollowError::Failed { error, .. } if !NOT_UNDERSTOOD.iter().any(|text| error.starts_with(text)))
+        matches!(self, FollowError::Failed { error, .. } if replay::may_depend_on_data(error.as_bytes()))
     }
 }
 

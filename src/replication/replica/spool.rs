@@ -1,21 +1,18 @@
-//! The file that a snapshot is written to before it replaces the data: `temp-<unix time>.<pid>.rdb` in the working directory, which is `dir`.
+//! The file that a snapshot is written to before it replaces the data, in the working directory, which is `dir`.
 //!
 //! Invariants
-//! - the file is there as long as the value is, and removed with it
+//! - the file loses its name as soon as it is open, so nothing stays behind however the process ends
 //! - it is written first, and read from its beginning then
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
-
-use tracing::warn;
+use std::path::Path;
 
 /// Names that are tried when one is taken.
 const TRIES: u64 = 5;
 
 pub struct Spool {
     file: File,
-    path: PathBuf,
 }
 
 impl Spool {
@@ -25,7 +22,7 @@ impl Spool {
         for later in 0..TRIES {
             let path = directory.join(format!("temp-{}.{}.rdb", unix_s + later, std::process::id()));
             match OpenOptions::new().read(true).write(true).create_new(true).open(&path) {
-                Ok(file) => return Ok(Spool { file, path }),
+                Ok(file) => return fs::remove_file(path).map(|()| Spool { file }),
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => last = error,
                 Err(error) => return Err(error),
             }
@@ -53,32 +50,25 @@ impl Spool {
     }
 }
 
-impl Drop for Spool {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_file(&self.path) {
-            warn!("The file {} of a snapshot cannot be removed: {error}", self.path.display());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_spool_gives_back_what_it_took_and_is_gone_then() {
+    fn a_spool_gives_back_what_it_took_and_has_no_name() {
         let directory = std::env::temp_dir().join(format!("basalt-spool-{}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("a directory");
-        let mut spools: Vec<Spool> = (0..TRIES).map(|_| Spool::create(&directory, 7).expect("a free name")).collect();
+        let taken = |later| directory.join(format!("temp-{}.{}.rdb", 7 + later, std::process::id()));
+        (0..TRIES).for_each(|later| fs::write(taken(later), "").expect("a disk"));
         assert_eq!(Spool::create(&directory, 7).err().map(|error| error.kind()), Some(ErrorKind::AlreadyExists));
-        let spool = &mut spools[0];
+        (0..TRIES).for_each(|later| fs::remove_file(taken(later)).expect("a file"));
+        let mut spool = Spool::create(&directory, 7).expect("a free name");
         spool.write(b"hello ").and_then(|()| spool.write(b"world")).and_then(|()| spool.rewind()).expect("a disk");
         let mut buffer = [0; 8];
         assert_eq!(spool.read(&mut buffer).expect("readable"), 8);
         assert_eq!(&buffer, b"hello wo");
         assert_eq!((spool.read(&mut buffer[..4]).expect("readable"), &buffer[..3]), (3, &b"rld"[..]));
         assert_eq!(spool.read(&mut buffer).expect("readable"), 0);
-        drop(spools);
         assert_eq!(std::fs::read_dir(&directory).expect("still there").count(), 0);
         std::fs::remove_dir(&directory).expect("empty");
     }

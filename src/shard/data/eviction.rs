@@ -20,6 +20,7 @@ use crate::keyspace::{Policy, PolicyKind};
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::{EVICTABLE_TOLD_MS, EVICTIONS_A_COMMAND, EVICTIONS_A_TURN, OVERSHOOT_BYTES};
+use crate::shard::role::Role;
 use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
@@ -180,9 +181,14 @@ impl Shard {
         self.gates.full
     }
 
-    /// Whether this core keeps `maxmemory`: a replica leaves that to its primary.
+    /// Whether this core keeps `maxmemory`: a replica leaves that to its primary, and the node's own files load whole.
     pub(in crate::shard) fn has_limit(&self) -> bool {
-        self.config.maxmemory > 0 && !(self.role().is_replica() && self.config.replica_ignore_maxmemory)
+        self.config.maxmemory > 0
+            && match self.role() {
+                Role::Primary => true,
+                Role::Replica { .. } => !self.config.replica_ignore_maxmemory,
+                Role::Restoring => false,
+            }
     }
 
     /// Bytes in use but for what waits for replicas, and what clients are being told of evicted keys: evicting would add to that.

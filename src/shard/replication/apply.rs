@@ -47,7 +47,7 @@ impl Shard {
     /// Looks at what the virtual client was answered, and tells when it has run everything.
     pub(in crate::shard) fn tend_applying(&mut self, io: &mut ShardIo, connection: &mut Connection) {
         let Connection { input, client } = connection;
-        if let Some(error) = first_error(&client.output.ready) {
+        for error in errors(&client.output.ready) {
             // Commands of several cores end one a tick, and of a block all are to be named: by its last one.
             let command =
                 client.traffic.last_command.map_or_else(String::new, |id| self.commands.full_name(id).to_owned());
@@ -66,25 +66,28 @@ impl Shard {
     }
 }
 
-/// The first error among RESP2 replies.
-fn first_error(replies: &Out) -> Option<&[u8]> {
+/// The errors among RESP2 replies.
+fn errors(replies: &Out) -> impl Iterator<Item = &[u8]> {
     let mut rest = &replies.buf[..];
-    loop {
-        let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
-        let (line, behind) = (&rest[..end], &rest[end + 2..]);
-        let at = replies.buf.len() - behind.len();
-        let is_attached = || replies.attached.binary_search_by_key(&at, |(offset, _)| *offset).is_ok();
-        rest = match line.first() {
-            Some(b'-') => return Some(&line[1..]),
-            // Of a large value only the line end is among the bytes.
-            Some(b'$') if is_attached() => behind.get(2..)?,
-            Some(b'$') => {
-                let length = std::str::from_utf8(&line[1..]).ok()?.parse::<i64>().ok()?;
-                behind.get(usize::try_from(length).map_or(0, |length| length + 2)..)?
+    std::iter::from_fn(move || {
+        loop {
+            let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
+            let line = &rest[..end];
+            rest = &rest[end + 2..];
+            let at = replies.buf.len() - rest.len();
+            let is_attached = || replies.attached.binary_search_by_key(&at, |(offset, _)| *offset).is_ok();
+            match line.first() {
+                Some(b'-') => return Some(&line[1..]),
+                // Of a large value only the line end is among the bytes.
+                Some(b'$') if is_attached() => rest = rest.get(2..)?,
+                Some(b'$') => {
+                    let length = std::str::from_utf8(&line[1..]).ok()?.parse::<i64>().ok()?;
+                    rest = rest.get(usize::try_from(length).map_or(0, |length| length + 2)..)?;
+                }
+                _ => {}
             }
-            _ => behind,
-        };
-    }
+        }
+    })
 }
 
 #[cfg(test)]
@@ -93,7 +96,7 @@ mod tests {
     use crate::resp::{ATTACH_MIN_BYTES, Proto, Writer};
 
     fn error(replies: &[u8]) -> Option<Vec<u8>> {
-        first_error(&Out::from(replies.to_vec())).map(<[u8]>::to_vec)
+        errors(&Out::from(replies.to_vec())).next().map(<[u8]>::to_vec)
     }
 
     #[test]
@@ -109,8 +112,8 @@ mod tests {
         let mut writer = Writer::new(&mut out, Proto::Resp2);
         writer.bulk_shared(&vec![b'v'; 2 * ATTACH_MIN_BYTES].into());
         writer.bulk(b"\r\n-ERR\r\n");
-        assert_eq!(first_error(&out), None);
+        assert_eq!(errors(&out).next(), None);
         Writer::new(&mut out, Proto::Resp2).error(b"ERR no");
-        assert_eq!(first_error(&out), Some(&b"ERR no"[..]));
+        assert_eq!(errors(&out).next(), Some(&b"ERR no"[..]));
     }
 }

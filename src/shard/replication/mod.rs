@@ -7,6 +7,7 @@ pub mod control;
 mod late_reads;
 pub mod orders;
 mod redirect;
+pub mod replay;
 pub mod role;
 pub mod role_change;
 
@@ -20,6 +21,8 @@ pub struct Replication {
     loading: role::Loading,
     applier: apply::Applier,
     late_reads: late_reads::LateReads,
+    /// The error of the first call that the script being replayed could not make. One script is replayed at a time.
+    failed_script_call: Option<Vec<u8>>,
 }
 
 #[cfg(test)]

@@ -71,6 +71,9 @@ impl Shard {
                     *is_calling = true;
                     let took = self.call_for_script(io, invocation, footprint, denials, &mut run.call())?;
                     *is_calling = false;
+                    if invocation.origin.applied {
+                        self.check_replayed_call(run.call().reply);
+                    }
                     took
                 }
             };

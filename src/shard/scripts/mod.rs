@@ -405,6 +405,7 @@ impl Shard {
             Ending::Ran { mut run, tells_of_unsaved, .. } => {
                 let is_counted = run.failed_in_call();
                 let reply = run.reply();
+                self.check_replayed_script(reply);
                 let error = reply.buf.strip_prefix(b"-");
                 if let Some(error) = error.filter(|_| !is_counted) {
                     self.metrics.stats.record_error(error.trim_ascii_end());

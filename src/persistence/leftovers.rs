@@ -1,0 +1,74 @@
+//! Removes the temporary files of processes that were killed.
+//!
+//! Several servers may share a folder, also from different containers, so a process ID proves nothing. A file is
+//! removed only if it is known to be Basalt's, and the lock that its writer held is free.
+
+use std::fs;
+use std::path::Path;
+
+use tracing::{info, warn};
+
+use super::append_only::new_base_name;
+use super::lock::{self, Lock};
+use super::snapshot_file::TEMPORARY_PREFIX;
+
+/// Removes unfinished snapshots from `folder`. `killed_pid` is that of a Basalt that died with its files there: older
+/// releases named temporary files as Redis does.
+pub fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
+    for name in file_names(folder) {
+        let Some(stem) = name.strip_suffix(".rdb") else { continue };
+        if stem.strip_prefix(TEMPORARY_PREFIX).is_some_and(is_numbers) {
+            remove(&folder.join(&name));
+        } else if let Some(numbers) = stem.strip_prefix("temp-").filter(|numbers| is_numbers(numbers)) {
+            // `<pid>`, `<pid>-<n>` or `<time>.<pid>`.
+            let pid = numbers.split(['-', '.']).nth(usize::from(numbers.contains('.')));
+            if killed_pid.is_some() && pid.and_then(|pid| pid.parse().ok()) == killed_pid {
+                remove(&folder.join(&name));
+            } else {
+                info!(
+                    "{name} may be another server's unfinished snapshot, and stays. Remove it if no server writes it."
+                );
+            }
+        }
+    }
+}
+
+/// Removes the unfinished base from an append-only folder that this node does not open.
+pub fn remove_base(folder: &str, file: &str) {
+    let base = new_base_name(folder, file);
+    if Path::new(&base).exists()
+        && let Ok(_lock) = Lock::take(Path::new(folder))
+    {
+        remove(Path::new(&base));
+    }
+}
+
+/// Removes the unfinished replacements `<path>-<pid>-<n>.tmp` of a file whose [`Lock`] the caller holds.
+pub fn remove_replacements(path: &Path) {
+    let (Some(folder), Some(file)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else { return };
+    for name in file_names(folder) {
+        let numbers = name.strip_prefix(file).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(".tmp"));
+        if numbers.is_some_and(|numbers| is_numbers(numbers) && numbers.matches('-').count() == 1) {
+            remove(&folder.join(name));
+        }
+    }
+}
+
+fn is_numbers(text: &str) -> bool {
+    text.split(['-', '.']).all(|number| number.parse::<u64>().is_ok())
+}
+
+/// The regular files in `folder`; none if it cannot be listed.
+fn file_names(folder: &Path) -> impl Iterator<Item = String> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    files.filter_map(|entry| entry.file_name().into_string().ok())
+}
+
+fn remove(path: &Path) {
+    match lock::remove_if_unlocked(path) {
+        Ok(true) => info!("Removed {}, which a killed process left unfinished", path.display()),
+        Ok(false) => {}
+        Err(error) => warn!("The temporary file {} cannot be removed: {error}", path.display()),
+    }
+}
