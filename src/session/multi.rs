@@ -1,6 +1,7 @@
 //! A session's MULTI block: queued, then running. `shard/transactions/multi.rs` runs it.
 
 use super::batch::Batch;
+use super::client::ReplyStart;
 use crate::commands::sort::looks_elsewhere;
 use crate::commands::traits::Traits;
 use crate::commands::{Command, Handler, Server};
@@ -91,6 +92,16 @@ pub struct Running {
     pub later: Out,
     /// What it propagates.
     pub log: LogBlock,
+    /// In a cluster, once a block that may write has had to wait.
+    pub tentative: Option<Tentative>,
+}
+
+/// The reply of a block that is void if the node loses the block's slot before the block ends.
+#[derive(Clone, Copy)]
+pub struct Tentative {
+    pub slot: u16,
+    /// `None` once a part of the reply may have been sent.
+    pub start: Option<ReplyStart>,
 }
 
 impl Multi {

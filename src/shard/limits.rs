@@ -109,6 +109,10 @@ pub const MIGRATE_CACHED_LINKS: usize = 64;
 pub const MIGRATE_LINK_IDLE: Duration = Duration::from_secs(10);
 /// Keys of lost slots that a core removes in one tick: a fraction of a millisecond.
 pub const REMOVED_A_STEP: usize = 1024;
+
+/// Output that is held back in a cluster while a MULTI block runs, so that MOVED can replace it if the slot is lost.
+/// A longer reply is sent as it grows, and the loss of the slot then closes the connection.
+pub const TENTATIVE_REPLY_BYTES: usize = 1 << 20;
 /// Messages of a core that the replication executor has not taken yet. Beyond this, commands that may publish to other nodes wait.
 pub const UNTAKEN_FOR_BUS: usize = 64;
 /// Messages of other nodes that wait for the cores. Further ones are dropped.

@@ -136,3 +136,41 @@ fn a_slot_is_opened_for_import_only_after_its_removal() {
     conn.ok("CLIENT UNPAUSE");
     assert_eq!((importer.read().unwrap().text().as_str(), tagged_keys(&cluster.nodes[0])), ("OK", 0));
 }
+
+#[test]
+fn writes_that_are_running_when_their_slot_is_lost_are_not_acknowledged() {
+    // DBSIZE makes it lock the whole node, so it cannot be undone. It ends when its slot is lost.
+    const SCRIPT: &str = "redis.call('DBSIZE') for _, key in ipairs(ARGV) do redis.call('SET', key, 1) end \
+                          while not redis.pcall('SET', KEYS[1], 1).err do for _ = 1, 100000 do end end return 'done'";
+    let cluster = Cluster::start(&[Kind::Basalt(2); 2], &[], &[("busy-reply-threshold", "1")]);
+    // The command before the script in a block, if there is a block; the script's arguments; what the client gets.
+    let cases = [
+        (Some("INCR {b}counter"), None, Some("MOVED 3300")),
+        (None, None, Some("MOVED 3300")),
+        (None, Some("f"), Some("ERR This node lost a slot")),
+        (Some("GET {b}large"), None, None),
+    ];
+    for (before, other_key, expected) in cases {
+        let (loser, mut conn) = (&cluster.nodes[0], cluster.nodes[0].conn());
+        let slow_scripts = || loser.log().matches("Slow script").count();
+        let earlier = slow_scripts();
+        conn.ok("SETRANGE {b}large 2000000 x");
+        let script: Vec<&str> = ["EVAL", SCRIPT, "1", "b"].into_iter().chain(other_key).collect();
+        if let Some(command) = before {
+            conn.ok("MULTI");
+            conn.ok(command);
+            conn.argv(&script);
+            conn.send(&["EXEC"]).unwrap();
+        } else {
+            conn.send(&script).unwrap();
+        }
+        wait_until("the script runs", || slow_scripts() > earlier);
+        seize(&cluster, 1);
+        match (conn.read(), expected) {
+            (Ok(reply), Some(start)) => assert!(reply.is_error() && reply.text().starts_with(start), "{reply:?}"),
+            (reply, _) => assert!(reply.is_err() && expected.is_none(), "{before:?}"),
+        }
+        wait_until("the keys are gone", || tagged_keys(loser) == 0);
+        seize(&cluster, 0);
+    }
+}

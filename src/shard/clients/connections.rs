@@ -436,7 +436,8 @@ impl Shard {
             self.tell_missed(client);
         }
         // Behind the look at the limits: what may be cut short must not be sent.
-        let has_output = !client.output.ready.is_empty() || client.output.unsaved.is_some();
+        let has_output = (!client.output.ready.is_empty() || client.output.unsaved.is_some())
+            && !(client.session.modes.in_block && Shard::holds_tentative_reply(client));
         if has_output && (self.awaits_rest_of_pipeline(client) || self.fairness.gathers_replies(client)) {
             self.clients.touch(client);
             io.look_again();

@@ -2,7 +2,8 @@
 //!
 //! A command is checked when it arrives, by its slot alone, and again where it runs, under its locks: the topology may have changed since, and only
 //! there is it known which keys of an open slot are present. A block or a script is judged when it begins. After that only the loss of its slot stops it:
-//! a script is undone and judged again; what cannot be undone (a block, a script that has the whole node) has its further writes refused.
+//! a script is undone and judged again; what cannot be undone (a block, a script that has the whole node) has its further writes refused,
+//! and an error replaces its reply.
 
 use std::rc::Rc;
 
@@ -19,10 +20,11 @@ use crate::shard::dispatch::Step;
 use crate::shard::lookahead::Known;
 use crate::shard::role::Role;
 use crate::shard::{Shard, ShardIo, fanout};
-use crate::slots::slot_of;
+use crate::slots::{SlotSet, slot_of};
 use crate::transaction::checkout::for_each_claim;
 
 const OTHER_SLOT: Error = Error::text("ERR Script attempted to access keys that do not hash to the same slot");
+const SLOT_LOST: Error = Error::text("ERR This node lost a slot while the script was writing to it");
 
 /// What the commands of a running script are held against.
 pub struct ScriptSlots {
@@ -31,8 +33,9 @@ pub struct ScriptSlots {
     routing: Routing,
     /// Of its declared keys, or else of the first one that it has touched.
     slot: Option<u16>,
-    /// Of its latest write.
+    /// Of its first write, and of writes to other slots.
     written: Option<u16>,
+    also_written: Option<Box<SlotSet>>,
     pub may_cross: bool,
 }
 
@@ -147,8 +150,22 @@ impl Shard {
     }
 
     fn check_not_lost(&self, demand: Demand) -> Result<(), Redirect> {
-        let Some(slot) = demand.slot.filter(|slot| !self.cluster.view.takes_writes(*slot)) else { return Ok(()) };
-        Err(self.cluster.topology().owner(slot).map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
+        demand.slot.and_then(|slot| self.loss_of(slot)).map_or(Ok(()), Err)
+    }
+
+    fn loss_of(&self, slot: u16) -> Option<Redirect> {
+        let owner = (!self.cluster.view.takes_writes(slot)).then(|| self.cluster.topology().owner(slot))?;
+        Some(owner.map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
+    }
+
+    /// Whether writes that a block or a task has made to this slot still count.
+    pub(in crate::shard) fn check_slot_kept(&self, slot: u16, routing: Routing) -> Outcome {
+        self.loss_of(slot).map_or(Ok(()), |redirect| Err(self.redirection(redirect, routing)))
+    }
+
+    /// The slot of a block's keys, if this node takes writes to it.
+    pub(in crate::shard) fn writable_slot(&self, batch: &Batch) -> Option<u16> {
+        self.demand_of_block(batch).ok()?.slot.filter(|slot| self.cluster.view.takes_writes(*slot))
     }
 
     /// A block that is about to run, with its keys at hand.
@@ -203,6 +220,7 @@ impl Shard {
             routing,
             slot: first_key.map(slot_of),
             written: None,
+            also_written: None,
             may_cross: false,
         }
     }
@@ -214,7 +232,9 @@ impl Shard {
             self.decide(&script.view, demand, script.routing, std::iter::once(used))?;
             if command.flags.has(Flags::WRITE) {
                 self.check_not_lost(demand)?;
-                script.written = demand.slot.or(script.written);
+                if let Some(slot) = demand.slot.filter(|slot| *script.written.get_or_insert(*slot) != *slot) {
+                    script.also_written.get_or_insert_default().insert(slot);
+                }
             }
             Ok(demand.slot)
         });
@@ -224,9 +244,15 @@ impl Shard {
         }
     }
 
-    /// Whether the slot that a suspended script has written to is gone meanwhile.
-    pub(in crate::shard) fn has_lost_slot_of(&self, script: &ScriptSlots) -> bool {
-        script.written.is_some_and(|slot| !self.cluster.view.takes_writes(slot))
+    /// Fails if a slot that a suspended script has written to is lost. The error is a redirection only if the script may
+    /// be run again: it has written to no other slot.
+    pub(in crate::shard) fn check_script_writes(&self, script: &ScriptSlots) -> Outcome {
+        let Some(first) = script.written else { return Ok(()) };
+        match &script.also_written {
+            None => self.check_slot_kept(first, script.routing),
+            Some(others) if others.iter().chain([first]).any(|slot| self.loss_of(slot).is_some()) => Err(SLOT_LOST),
+            Some(_) => Ok(()),
+        }
     }
 
     // For all of them

@@ -165,11 +165,18 @@ impl Shard {
             attempt.is_calling = false;
         }
         let footprint = &attempt.footprint;
-        if footprint.can_roll_back() && footprint.slots.as_ref().is_some_and(|slots| self.has_lost_slot_of(slots)) {
+        let loss = footprint.slots.as_ref().and_then(|slots| self.check_script_writes(slots).err());
+        if loss.is_some() && footprint.can_roll_back() {
             return self.restart(io, attempt);
         }
         self.metrics.begin_command();
-        self.advance(io, &job.invocation, attempt)
+        match (self.advance(io, &job.invocation, attempt), loss) {
+            // Its writes are removed with the keys of the lost slot.
+            (Progress::Ended(Ending::Ran { .. }) | Progress::Delivering(_), Some(error)) => {
+                Progress::Ended(Ending::NotRun(error, CallResult::Failed))
+            }
+            (progress, _) => progress,
+        }
     }
 
     fn go_on_with_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, progress: Progress) {

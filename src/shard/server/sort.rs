@@ -115,11 +115,14 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
     let destination = args.get(at).to_vec();
     let result = query.result(&elements, &order, &values);
     let stored = result.len();
+    // The slot may have been lost since the elements were read.
+    let check = call.slot_check(id);
     let done = call.on(slots.core_of_key(&destination), move |shard, io| {
+        check(shard)?;
         let changed = shard.for_task(io, task, |shard| shard.store_sorted(task.database, &destination, &result));
-        (changed, destination, result)
+        Ok::<_, Error>((changed, destination, result))
     });
-    let (changed, destination, result) = done.await.ok_or(SHUTTING_DOWN)?;
+    let (changed, destination, result) = done.await.ok_or(SHUTTING_DOWN)??;
     if changed {
         call.here(|shard, _| shard.log_sorted(call, &destination, &result));
     }

@@ -19,9 +19,9 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
-use crate::session::multi::{Multi, Needs, Running};
+use crate::session::multi::{Multi, Needs, Running, Tentative};
 use crate::shard::call::Call;
-use crate::shard::limits::FETCHED_TOGETHER;
+use crate::shard::limits::{FETCHED_TOGETHER, TENTATIVE_REPLY_BYTES};
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots;
 use crate::transaction::checkout::{Plan, for_each_claim, for_each_lock, lock_key};
@@ -152,6 +152,7 @@ impl Shard {
             started,
             later,
             log,
+            tentative: None,
         };
         client.block.running = Some(Box::new(running));
         self.metrics.stats.counters.coordinated_commands += 1;
@@ -317,6 +318,35 @@ impl Shard {
         self.mute(client, start);
         client.session.modes.in_block = true;
         self.go_on_with_block(io, client);
+        if self.gates.cluster
+            && let Some(running) = client.block.running.as_mut().filter(|running| running.traits.propagate())
+        {
+            running.tentative = self.writable_slot(&running.batch).map(|slot| Tentative { slot, start: Some(start) });
+        }
+    }
+
+    /// Whether the client's output has to stay here, because the reply of its running block may be replaced.
+    #[cold]
+    pub(in crate::shard) fn holds_tentative_reply(client: &mut Client) -> bool {
+        let fits = client.written_bytes() <= TENTATIVE_REPLY_BYTES;
+        let Some(tentative) = client.block.running.as_mut().and_then(|running| running.tentative.as_mut()) else {
+            return false;
+        };
+        tentative.start = tentative.start.filter(|_| fits);
+        tentative.start.is_some()
+    }
+
+    /// The writes of a block whose slot is lost are removed with the slot's keys, so they must not be acknowledged.
+    fn revoke_if_lost(&mut self, client: &mut Client, Tentative { slot, start }: Tentative) {
+        let Err(error) = self.check_slot_kept(slot, client.routing) else { return };
+        let Some(start) = start else {
+            // The client never gets the end of the reply.
+            client.leaving = true;
+            return;
+        };
+        client.drop_reply(start);
+        self.begin_reply(client, &Verdict::Refused(error), 0);
+        self.mute(client, start);
     }
 
     /// What becomes of a block, now that everything it needs is at hand. It may have waited for that since EXEC was looked at.
@@ -464,8 +494,11 @@ impl Shard {
     }
 
     fn finish_block(&mut self, io: &mut ShardIo, client: &mut Client, running: Running) {
-        let Running { batch, transaction, started, later, log, .. } = running;
+        let Running { batch, transaction, started, later, log, tentative, .. } = running;
         client.session.modes.in_block = false;
+        if let Some(tentative) = tentative {
+            self.revoke_if_lost(client, tentative);
+        }
         self.data.log.enter_block(log);
         self.recycle(batch);
         if let Some(number) = transaction {
