@@ -4,6 +4,7 @@
 mod commands;
 mod layers;
 mod limits;
+mod rust_version;
 
 use std::fs;
 use std::path::{Path, PathBuf};
