@@ -418,6 +418,8 @@ fn counted_reads(g: &mut Gen) -> Args {
     let mut lines = vec!["DEL counted".to_owned(), "XGROUP CREATE counted first 0 MKSTREAM".to_owned()];
     for _ in 0..g.count(12) {
         let group = g.rng.pick(&["first", "second"]);
+        // Redis 7.0 creates no consumer in a read that returns nothing.
+        lines.push(format!("XGROUP CREATECONSUMER counted {group} c"));
         lines.push(match g.rng.below(6) {
             0 => format!("XGROUP CREATE counted {group} {}", g.rng.pick(&["0", "1", "2", "$"])),
             1 | 2 => format!("XREADGROUP GROUP {group} c COUNT {} STREAMS counted >", g.count(3)),
