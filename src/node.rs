@@ -85,6 +85,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     // From here on they end the process in order, whatever it is doing.
     let signals = Signals::take().map_err(|error| format!("signalfd: {error}"))?;
     logging::init(config.loglevel, &config.logfile).map_err(|error| error.to_string())?;
+    config.warnings.iter().for_each(|warning| warn!("{warning}"));
     let users = Arc::new(declared_users(&config, &commands)?);
     let cpus = runtime::available_cpus();
     let placement = placement(&config, &cpus);

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use super::limits::{MAX_FILE_BYTES, MAX_USERS};
 use super::{Compiler, DEFAULT_USER, User, Users};
-use crate::config::{self, Config, LineOrigin, UserLine};
-use crate::types::quote::quote;
+use crate::config::{self, Config, LineOrigin, UserLine, text};
+use crate::types::quote::quote_if_needed;
 
 /// All users of a node by their names, the default user among them.
 pub type Declared = BTreeMap<String, User>;
@@ -27,26 +27,39 @@ pub fn load(compiler: Compiler<'_>) -> Result<Declared, String> {
 
 /// Unlike the configuration, the ACL file knows no quotes.
 fn read(path: &str) -> Result<Vec<UserLine>, String> {
-    let mut text = Vec::new();
+    let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text))
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
         .map_err(|error| format!("Error loading ACLs, opening file '{path}': {error}"))?;
-    if text.len() as u64 > MAX_FILE_BYTES {
+    if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(format!("Error loading ACLs: '{path}' has more than {MAX_FILE_BYTES} bytes"));
     }
     let mut lines = Vec::new();
-    for (line, number) in text.split(|byte| *byte == b'\n').zip(1..) {
+    let text =
+        text::lines(&bytes).map_err(|reason| format!("Error loading ACLs: '{path}' cannot be read: {reason}"))?;
+    for (line, number) in text.iter().zip(1..) {
+        let hint = text::likely_cause(line);
         let mut words = line.trim_ascii().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
         match (words.next(), words.next()) {
             (None | Some([b'#', ..]), _) => {}
             (Some(b"user"), Some(name)) => {
                 let (origin, rules) = (LineOrigin::File(PathBuf::from(path)), words.map(<[u8]>::to_vec).collect());
-                lines.push(UserLine { origin, number, name: name.to_vec(), rules });
+                lines.push(UserLine { origin, number, name: name.to_vec(), rules, hint });
             }
-            _ => return Err(format!("{path}:{number} should start with user keyword followed by the username")),
+            _ => {
+                let error = format!("{path}:{number} should start with user keyword followed by the username");
+                return Err(with_hint(error, hint.as_deref()));
+            }
         }
     }
     Ok(lines)
+}
+
+fn with_hint(error: String, hint: Option<&str>) -> String {
+    match hint {
+        Some(hint) => format!("{error}. {hint}"),
+        None => error,
+    }
 }
 
 /// One file declares a user once. Of several files the last counts, as CONFIG REWRITE repeats the users of included files and the command line.
@@ -54,7 +67,8 @@ fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<Declared, Strin
     let mut users = Declared::from([(DEFAULT_USER.to_owned(), User::default_with(&compiler.config.requirepass))]);
     let mut seen = BTreeSet::new();
     for line in lines {
-        let at_line = |error: String| format!("{}:{}: {error}", line.origin, line.number);
+        let at_line =
+            |error: String| with_hint(format!("{}:{}: {error}", line.origin, line.number), line.hint.as_deref());
         let user = compiler.new_user(&line.name).map_err(at_line)?;
         if !seen.insert((line.origin.to_string(), &line.name)) {
             return Err(at_line(format!("Duplicate user '{}' found", user.name())));
@@ -74,8 +88,7 @@ pub fn save(users: &Users, path: &Path) -> io::Result<()> {
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    // The file behind a symbolic link is the one to replace.
-    config::replace(&path.canonicalize().unwrap_or_else(|_| path.to_owned()), &text)
+    config::replace(path, &text)
 }
 
 /// The `user` directives for CONFIG REWRITE. A default user that follows from `requirepass` gets none, which would override a later edit of that.
@@ -85,11 +98,15 @@ pub fn directives(users: &Users, config: &Config) -> Vec<String> {
     }
     let is_declared = config.users.iter().any(|line| line.name == DEFAULT_USER.as_bytes());
     let implied = User::default_with(&config.requirepass);
-    let directive = |user: &User| user.describe().split(|byte| *byte == b' ').map(word).collect::<Vec<_>>().join(" ");
-    users.iter().filter(|user| is_declared || **user != implied).map(directive).collect()
-}
-
-fn word(bytes: &[u8]) -> String {
-    let is_plain = bytes.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(byte));
-    if is_plain { String::from_utf8_lossy(bytes).into_owned() } else { quote(bytes) }
+    let directive =
+        |user: &User| user.describe().split(|byte| *byte == b' ').map(quote_if_needed).collect::<Vec<_>>().join(" ");
+    // An included file is not rewritten, so a deleted user that it declares can only be left without any rights.
+    let is_included =
+        |line: &&UserLine| matches!(&line.origin, LineOrigin::File(path) if Some(path) != config.file.as_ref());
+    let mut deleted: BTreeSet<&[u8]> = config.users.iter().filter(is_included).map(|line| &line.name[..]).collect();
+    for user in users.iter() {
+        deleted.remove(user.name().as_bytes());
+    }
+    let disabled = deleted.into_iter().map(|name| format!("user {} reset", quote_if_needed(name)));
+    users.iter().filter(|user| is_declared || **user != implied).map(directive).chain(disabled).collect()
 }

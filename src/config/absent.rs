@@ -65,6 +65,14 @@ pub(super) static ABSENT: &[Directive] = &[
     line(&["loadmodule"], "loadmodule PATH ARGUMENT...", Modules, "Refused: there are no modules."),
     line(&["sentinel"], "sentinel ...", Sentinel, "What a Sentinel watches, and how: only for `basalt --sentinel`."),
 
+    line(&["list-max-ziplist-entries"], "list-max-ziplist-entries COUNT", Encodings, "No effect: Redis 3.2 dropped it."),
+    line(&["list-max-ziplist-value"], "list-max-ziplist-value BYTES", Encodings, "No effect: Redis 3.2 dropped it."),
+    line(&["lua-replicate-commands"], "lua-replicate-commands yes|no", Scripting, "No effect: the effects of scripts are always replicated."),
+
+    kept(&["array-slice-size"], INT, "4096", Runtime, Encodings, "No effect: there is no array type."),
+    kept(&["array-sparse-kmax"], INT, "10", Runtime, Encodings, "No effect: there is no array type."),
+    kept(&["array-sparse-kmin"], INT, "5", Runtime, Encodings, "No effect: there is no array type."),
+
     kept(&["io-threads"], Kind::Number { min: 1, max: 128 }, "1", Start, Threads, "No effect: `shards` takes its place."),
     kept(&["events-per-io-thread"], INT, "2", Runtime, Threads, "No effect."),
     kept(&["io-threads-do-reads"], YES_NO, "no", Start, Threads, "No effect: every shard reads for itself."),

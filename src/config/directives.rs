@@ -54,6 +54,10 @@ macro_rules! directives {
         pub struct Config {
             /// The file that the server was started with: where CONFIG REWRITE writes.
             pub file: Option<PathBuf>,
+            /// The working directory at the start, which relative paths in that file build on.
+            pub(super) start_dir: PathBuf,
+            /// Accepted lines that are probably mistakes, for the log.
+            pub warnings: Vec<String>,
             /// `rename-command` lines in order: old name, new name (empty: the command is removed).
             pub rename_command: Vec<(String, String)>,
             /// `user` lines in order, as they were at the start.
@@ -92,6 +96,8 @@ macro_rules! directives {
             fn default() -> Config {
                 let mut config = Config {
                     file: None,
+                    start_dir: PathBuf::new(),
+                    warnings: Vec::new(),
                     rename_command: Vec::new(),
                     users: Vec::new(),
                     rewritten_users: None,

@@ -25,11 +25,13 @@ mod get_set;
 mod names;
 mod parse;
 mod paths;
+mod replace;
 mod rewrite;
 pub mod table;
 pub mod template;
 #[cfg(test)]
 mod tests;
+pub mod text;
 mod tls;
 mod values;
 
@@ -43,7 +45,8 @@ pub use fields::{
 pub use get_set::{Changed, get, set};
 pub use names::Name;
 pub use parse::{ConfigError, LineError, Origin as LineOrigin, Reader, SentinelLine, UserLine};
-pub use rewrite::{replace, rewrite, rewrite_sentinel, rewrite_to};
+pub use replace::replace;
+pub use rewrite::{rewrite, rewrite_sentinel, rewrite_to};
 pub use values::{Kind, Reason, Setting};
 
 /// Whether the value of the directive of this name or alias is secret. `None`: there is no such directive.

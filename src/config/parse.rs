@@ -5,13 +5,15 @@
 //! - the first line that cannot be carried out ends the reading, and its error says where it is and what is allowed
 //! - nesting of includes and the size of a file are bounded
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use super::directives::Config;
 use super::paths;
 use super::table::{self, Directive};
+use super::text;
 use super::values::{Reason, system_error};
 use crate::types::quote::split_quoted;
 
@@ -47,6 +49,7 @@ pub enum ConfigError {
     Open { path: PathBuf, error: io::Error },
     StandardInput(io::Error),
     TooLarge { origin: Origin },
+    Encoding { origin: Origin, reason: &'static str },
     Line(Box<LineError>),
     NowhereToListen,
     CorePorts,
@@ -76,6 +79,9 @@ impl fmt::Display for ConfigError {
             }
             ConfigError::TooLarge { origin } => {
                 write!(f, "Fatal error, the configuration in {origin} is larger than {MAX_FILE_BYTES} bytes")
+            }
+            ConfigError::Encoding { origin, reason } => {
+                write!(f, "Fatal error, the configuration in {origin} cannot be read: {reason}")
             }
             ConfigError::Line(line) => line.fmt(f),
             ConfigError::NowhereToListen => f.write_str(
@@ -108,19 +114,22 @@ pub struct SentinelLine {
     pub number: usize,
     /// Those behind the first.
     pub words: Vec<String>,
+    /// Added to the error if the line is refused: see [`text::likely_cause`].
+    pub hint: Option<String>,
 }
 
 impl SentinelLine {
     /// The error for the operator, if it cannot be carried out.
     pub fn error(&self, reason: String) -> ConfigError {
-        let holds_secret = self.words.first().is_some_and(|name| name.to_ascii_lowercase().ends_with("-pass"));
-        let shown = if holds_secret { format!("{} (redacted)", self.words[0]) } else { self.words.join(" ") };
+        let all = self.words.join(" ");
+        let holds_secret = first_word(&all).to_ascii_lowercase().ends_with("-pass");
+        let shown = if holds_secret { format!("{} (redacted)", first_word(&all)) } else { all };
         ConfigError::Line(Box::new(LineError {
             origin: self.origin.clone(),
             number: self.number,
             text: format!("sentinel {shown}"),
             reason: reason.into(),
-            hint: None,
+            hint: self.hint.clone(),
         }))
     }
 }
@@ -132,6 +141,8 @@ pub struct UserLine {
     pub number: usize,
     pub name: Vec<u8>,
     pub rules: Vec<Vec<u8>>,
+    /// Added to the error if the line is refused: see [`text::likely_cause`].
+    pub hint: Option<String>,
 }
 
 impl fmt::Debug for UserLine {
@@ -143,18 +154,34 @@ impl fmt::Debug for UserLine {
 /// Applies sources to a configuration, in the order of the calls.
 pub struct Reader {
     config: Config,
+    /// The directives that included files set, and `dir` if the path of an `include` depends on it.
+    included: BTreeSet<&'static str>,
 }
 
 impl Reader {
     pub fn new() -> Reader {
-        Reader { config: Config::default() }
+        let config = Config::default();
+        Reader { config: Config { start_dir: config.dir.clone(), ..config }, included: BTreeSet::new() }
     }
 
     /// For a Sentinel, which has its own port and is there to be asked by others.
     pub fn of_sentinel() -> Reader {
-        let (sentinel, port) = (Some(Vec::new()), SENTINEL_PORT);
-        let config = Config { sentinel, port, protected_mode: false, ..Config::default() };
-        Reader { config }
+        let mut reader = Reader::new();
+        reader.config =
+            Config { sentinel: Some(Vec::new()), port: SENTINEL_PORT, protected_mode: false, ..reader.config };
+        reader
+    }
+
+    /// Reads lines of a running node's file as its next start would. Returns the configuration after them, and the
+    /// directives that depend on included files.
+    pub(super) fn preview(
+        running: &Config,
+        lines: &[Vec<u8>],
+    ) -> Result<(Config, BTreeSet<&'static str>), ConfigError> {
+        let mut reader = if running.sentinel.is_some() { Reader::of_sentinel() } else { Reader::new() };
+        reader.config.dir.clone_from(&running.start_dir);
+        reader.lines(&Origin::File(running.file.clone().unwrap_or_default()), lines, 0)?;
+        Ok((reader.config, reader.included))
     }
 
     /// Reads the file, or every file that a pattern names.
@@ -206,44 +233,70 @@ impl Reader {
     }
 
     fn text(&mut self, origin: &Origin, text: &[u8], depth: usize) -> Result<(), ConfigError> {
-        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
-            let line = line.trim_ascii();
+        let lines = text::lines(text).map_err(|reason| ConfigError::Encoding { origin: origin.clone(), reason })?;
+        self.lines(origin, &lines, depth)
+    }
+
+    fn lines(&mut self, origin: &Origin, lines: &[Vec<u8>], depth: usize) -> Result<(), ConfigError> {
+        for (line, number) in lines.iter().map(|line| line.trim_ascii()).zip(1..) {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            if let Some((name, rules)) = user_of(line) {
-                self.config.users.push(UserLine { origin: origin.clone(), number: index + 1, name, rules });
-                continue;
-            }
-            let at_line = |reason: Reason, hint| {
-                let text = without_secrets(line);
-                ConfigError::Line(Box::new(LineError { origin: origin.clone(), number: index + 1, text, reason, hint }))
-            };
-            let words = words_of(line).map_err(|reason| at_line(reason, None))?;
-            match words.split_first() {
-                None => {}
-                Some((name, [path])) if name.eq_ignore_ascii_case("include") => {
-                    if depth == MAX_INCLUDE_DEPTH {
-                        let reason = format!("includes are nested more than {MAX_INCLUDE_DEPTH} deep");
-                        return Err(at_line(reason.into(), Some("Does a file include itself?".to_owned())));
-                    }
-                    let path = self.config.dir.join(path);
-                    self.files(&path, depth + 1)?;
-                }
-                Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && self.config.sentinel.is_some() => {
-                    let line = SentinelLine { origin: origin.clone(), number: index + 1, words: words.to_vec() };
-                    if words.is_empty() {
-                        return Err(line.error("a sentinel directive says nothing".to_owned()));
-                    }
-                    self.config.sentinel.get_or_insert_default().push(line);
-                }
-                Some((name, arguments)) => {
-                    apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint(name)))?;
-                }
+            self.line(origin, number, line, depth)?;
+            if let Some(character) = text::misleading_character(line) {
+                let advice = "It is taken as a part of the value; if that is intended, put the value in quotes.";
+                self.config.warnings.push(format!("{origin}:{number}: {character} {advice}"));
             }
         }
         Ok(())
     }
+
+    fn line(&mut self, origin: &Origin, number: usize, line: &[u8], depth: usize) -> Result<(), ConfigError> {
+        let cause = text::likely_cause(line);
+        if let Some((name, rules)) = user_of(line) {
+            self.included.extend((depth > 0).then_some("user"));
+            self.config.users.push(UserLine { origin: origin.clone(), number, name, rules, hint: cause });
+            return Ok(());
+        }
+        let at_line = |reason: Reason, hint: Option<String>| {
+            let (text, hint) = (without_secrets(line), cause.clone().or(hint));
+            ConfigError::Line(Box::new(LineError { origin: origin.clone(), number, text, reason, hint }))
+        };
+        let words = words_of(line).map_err(|reason| at_line(reason, None))?;
+        match words.split_first() {
+            None => Ok(()),
+            Some((name, [path])) if name.eq_ignore_ascii_case("include") => {
+                if depth == MAX_INCLUDE_DEPTH {
+                    let reason = format!("includes are nested more than {MAX_INCLUDE_DEPTH} deep");
+                    return Err(at_line(reason.into(), Some("Does a file include itself?".to_owned())));
+                }
+                self.included.extend(Path::new(path).is_relative().then_some("dir"));
+                self.files(&self.config.dir.join(path), depth + 1)
+            }
+            Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_reached(&self.config.dir, path.as_ref()) => {
+                Ok(())
+            }
+            Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && self.config.sentinel.is_some() => {
+                let line = SentinelLine { origin: origin.clone(), number, words: words.to_vec(), hint: cause };
+                if words.is_empty() {
+                    return Err(line.error("a sentinel directive says nothing".to_owned()));
+                }
+                self.config.sentinel.get_or_insert_default().push(line);
+                Ok(())
+            }
+            Some((name, arguments)) => {
+                self.included.extend(table::find(name).filter(|_| depth > 0).map(|directive| directive.name));
+                apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint(name)))
+            }
+        }
+    }
+}
+
+/// Whether a relative `dir` names the current one. That is the case after CONFIG REWRITE has written the result of
+/// `--dir data` to the file: the same option at the next start must not look for `data/data`.
+fn is_reached(current: &Path, dir: &Path) -> bool {
+    let names: PathBuf = dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+    dir.is_relative() && current.ends_with(names) && !current.join(dir).exists()
 }
 
 impl Default for Reader {
@@ -272,20 +325,30 @@ pub(super) fn words_of(line: &[u8]) -> Result<Vec<String>, Reason> {
 /// The line as it may be shown: a directive that holds a secret, even if misspelled, without its value.
 fn without_secrets(line: &[u8]) -> String {
     let line = String::from_utf8_lossy(line);
-    let name = line.split_ascii_whitespace().next().unwrap_or_default();
+    let name = first_word(&line);
     let bare = name.trim_matches(['"', '\'']);
     let meant = table::find(bare).or_else(|| nearest(bare));
-    let holds_secret = meant.is_some_and(|directive| directive.is_secret() || directive.name == "user");
+    // A line in UTF-16 has a NUL after each letter, so its name cannot be recognised.
+    let holds_secret = meant.is_some_and(|directive| directive.is_secret() || directive.name == "user")
+        || line.contains('\0')
+        || (bare.eq_ignore_ascii_case("sentinel") && line.to_ascii_lowercase().contains("-pass"));
     if holds_secret { format!("{name} (redacted)") } else { line.into_owned() }
+}
+
+/// The first word of a line. Any character but visible ASCII ends it, so that a no-break space exposes no password.
+fn first_word(line: &str) -> &str {
+    line.split(|character: char| !character.is_ascii_graphic()).find(|word| !word.is_empty()).unwrap_or_default()
 }
 
 fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Reason> {
     let directive = table::find(name).ok_or("Bad directive or wrong number of arguments")?;
     if directive.name == "save" && std::mem::replace(&mut config.has_save_points, true) {
-        // Each line adds to those before it, but for the one that says none.
+        // Each line adds to those before it, but for the one that says none. A save point that CONFIG REWRITE has
+        // copied from the command line to the file counts once.
         let before = std::mem::take(&mut config.save.0);
         directive.assign(config, arguments)?;
         if !config.save.0.is_empty() {
+            config.save.0.retain(|point| !before.contains(point));
             config.save.0.splice(0..0, before);
         }
         return Ok(());
@@ -305,6 +368,7 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
             config.rename_command.push((old.clone(), new.clone()));
             Ok(())
         }
+        ("list-max-ziplist-entries" | "list-max-ziplist-value" | "lua-replicate-commands", [_]) => Ok(()),
         ("loadmodule", [_, ..]) => Err("modules are not in this version of Basalt: leave 'loadmodule' out".into()),
         ("sentinel", _) => {
             Err("sentinel directive while not in sentinel mode: start it as 'basalt --sentinel FILE', or leave it out"

@@ -15,7 +15,7 @@ use super::fields::{OutputLimit, OutputLimits, Secret};
 use super::names::Name;
 use super::template;
 use crate::types::numbers::{parse_i64, parse_memory};
-use crate::types::quote::quote;
+use crate::types::quote::{quote, quote_if_needed};
 
 /// Why a value was not taken, in Redis's words.
 pub type Reason = Cow<'static, str>;
@@ -184,6 +184,9 @@ impl Kind {
             (Kind::Master, Setting::Words(words)) if words.is_empty() => vec!["no one".to_owned()],
             (_, Setting::Words(words)) if words.is_empty() => vec![quote(b"")],
             (Kind::SavePoints, Setting::Words(words)) => words.chunks(2).map(|point| point.join(" ")).collect(),
+            (_, Setting::Words(words)) => {
+                vec![words.iter().map(|word| quote_if_needed(word.as_bytes())).collect::<Vec<_>>().join(" ")]
+            }
             (_, Setting::Limits(limits)) => limits.show("replica", write_bytes),
             _ => vec![self.show(setting)],
         }
@@ -333,7 +336,7 @@ fn read_addresses(words: &[String]) -> Result<Setting, Reason> {
     }
     let well_formed = |word: &String| {
         let host = word.strip_prefix('-').unwrap_or(word);
-        !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c.is_control())
+        !host.is_empty() && !host.starts_with('#') && !host.contains(|c: char| c.is_whitespace() || c.is_control())
     };
     if !words.iter().all(well_formed) {
         return Err("argument must be a list of addresses".into());

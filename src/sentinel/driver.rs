@@ -84,9 +84,11 @@ pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     }
     // Whoever cannot remember cannot vote: better to be told so at once than by the first failover that does not happen.
     if !store.save(config, &machine.directives()) {
-        return Err("Sentinel cannot save its state, as the log says. Exiting... Let this user write to the config file and its directory, \
+        return Err(
+            "Sentinel cannot save its state, as the log says. Exiting... Let this user write to the config file, \
                     or name a 'sentinel state-file'."
-            .to_owned());
+                .to_owned(),
+        );
     }
     Ok(Some((machine, store)))
 }

@@ -1,5 +1,5 @@
 //! Where a Sentinel keeps what is to survive: its configuration file, or with `sentinel state-file` a file of its own, so that the configuration may be
-//! read-only. Either is replaced in one step.
+//! read-only. [`config::replace`] writes either.
 //!
 //! A state file holds no copy of what the configuration says: a setting or a group that is taken out of the configuration is gone at the next start.
 
@@ -102,7 +102,7 @@ fn may_write(config: &Config) -> Result<(), String> {
     };
     OpenOptions::new().append(true).open(file).map(drop).map_err(|error| {
         format!(
-            "Sentinel config file {} is not writable: {error}. Exiting... Let this user write to it and its directory, or name a \
+            "Sentinel config file {} is not writable: {error}. Exiting... Let this user write to it, or name a \
              'sentinel state-file'.",
             file.display()
         )
@@ -185,7 +185,7 @@ mod tests {
     fn what_the_command_line_says_too_is_there_once() {
         let file = PathBuf::from("/etc/sentinel.conf");
         let from = |origin: &LineOrigin, text: &str| {
-            let line = |words| SentinelLine { origin: origin.clone(), number: 1, words };
+            let line = |words| SentinelLine { origin: origin.clone(), number: 1, words, hint: None };
             text.lines().filter_map(words).map(line).collect::<Vec<_>>()
         };
         let included = from(

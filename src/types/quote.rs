@@ -152,6 +152,12 @@ pub fn quote(bytes: &[u8]) -> String {
     Quoted(bytes).to_string()
 }
 
+/// The word as it is where [`split_quoted`] reads that back, otherwise [`Quoted`].
+pub fn quote_if_needed(word: &[u8]) -> String {
+    let is_plain = !word.is_empty() && word.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(byte));
+    if is_plain { String::from_utf8_lossy(word).into_owned() } else { quote(word) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

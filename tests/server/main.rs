@@ -8,6 +8,7 @@ mod admin;
 mod balancing;
 mod churn;
 mod client_tools;
+mod config_files;
 mod configuration;
 mod connection_moves;
 mod connections;

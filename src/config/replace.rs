@@ -1,0 +1,134 @@
+//! Replaces a small file that the node keeps: the configuration, the ACL file, nodes.conf or a Sentinel's state.
+//!
+//! Invariants
+//! - The new content is on disk when the call succeeds, and the file keeps its owner and permissions.
+//! - Where the folder allows it, a new file is renamed over the old one, so a crash leaves one of the two whole.
+//! - Elsewhere (a read-only folder, a single bind-mounted file) the file is overwritten in place. A full disk then
+//!   still leaves the old content, but a power loss during the write can leave a mix of both.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::sync::Once;
+use std::time::Duration;
+
+use tracing::warn;
+
+/// Names that are tried for a temporary file before the call fails.
+const MAX_TEMPORARY_NAMES: u32 = 1000;
+/// A temporary file of this age belongs to a process that was killed: a replacement takes milliseconds.
+const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+
+/// Replaces the content of `path`, or of the file that it links to, with `text`. Creates a missing file.
+pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
+    let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    let folder = path.parent().unwrap_or(&path);
+    remove_abandoned(folder, path.file_name().unwrap_or_default());
+    match rename_over(&path, text) {
+        Ok(()) => File::open(folder)?.sync_all(),
+        Err(error) if forbids_rename(&error) && path.is_file() => {
+            overwrite(&path, text)?;
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                warn!(
+                    "{} cannot be replaced by a new file ({error}), so it is overwritten in place. A power loss \
+                     during a write can damage it. To avoid that, keep it in a writable folder.",
+                    path.display()
+                );
+            });
+            Ok(())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether the folder takes no new file, or the file is a mount point.
+fn forbids_rename(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy)
+}
+
+fn rename_over(path: &Path, text: &[u8]) -> io::Result<()> {
+    let (temporary, file) = create_beside(path)?;
+    write_new(file, path, text).and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
+        // The first error is the one to report; a later call removes the temporary file if this fails.
+        let _ = fs::remove_file(&temporary);
+    })
+}
+
+/// Overwrites the file so that it holds the old or the new lines after each step, padded with blank lines.
+fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    let old_len = file.metadata()?.len();
+    let mut padded = text.to_vec();
+    padded.resize(text.len().max(old_len as usize), b'\n');
+    // Grow first, so that a full disk fails the call before an old byte has changed.
+    if let Err(error) = file.write_all_at(&vec![b'\n'; padded.len() - old_len as usize], old_len) {
+        // Blank lines that stay are harmless.
+        let _ = file.set_len(old_len);
+        return Err(error);
+    }
+    file.write_all_at(&padded, 0)?;
+    file.sync_data()?;
+    file.set_len(text.len() as u64)?;
+    file.sync_all()
+}
+
+/// Creates a file with an unused name: another server may rewrite the same file, in a container even with the same PID.
+fn create_beside(path: &Path) -> io::Result<(PathBuf, File)> {
+    let mut number = 0;
+    loop {
+        let mut name = path.as_os_str().to_owned();
+        name.push(format!("-{}-{number}.tmp", std::process::id()));
+        // It may hold a password, so it is private until it has the permissions of the old file.
+        match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&name) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && number < MAX_TEMPORARY_NAMES => number += 1,
+            opened => return Ok((PathBuf::from(name), opened?)),
+        }
+    }
+}
+
+/// Removes the temporary files that killed processes left while they replaced the file `name`.
+fn remove_abandoned(folder: &Path, name: &OsStr) {
+    let is_number = |text: &[u8]| !text.is_empty() && text.iter().all(u8::is_ascii_digit);
+    let is_temporary = |found: &OsStr| {
+        let middle = found.as_bytes().strip_prefix(name.as_bytes()).and_then(|rest| rest.strip_suffix(b".tmp"));
+        let parts: Vec<&[u8]> = middle.unwrap_or_default().split(|byte| *byte == b'-').collect();
+        matches!(parts[..], [[], pid, number] if is_number(pid) && is_number(number))
+    };
+    let age = |entry: &fs::DirEntry| entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        if is_temporary(&entry.file_name()) && age(&entry).is_some_and(|age| age > ABANDONED_AFTER) {
+            // A file that stays costs only space.
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+fn write_new(mut file: File, path: &Path, text: &[u8]) -> io::Result<()> {
+    file.write_all(text)?;
+    let mode = match fs::metadata(path) {
+        Ok(old) => {
+            keep_owner(&file, &old)?;
+            old.permissions().mode()
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => 0o644,
+        Err(error) => return Err(error),
+    };
+    file.set_permissions(fs::Permissions::from_mode(mode & 0o7777))?;
+    file.sync_all()
+}
+
+/// Only a privileged server can give a file away. Any other server becomes the file's owner, as Redis does.
+fn keep_owner(file: &File, old: &fs::Metadata) -> io::Result<()> {
+    let new = file.metadata()?;
+    if (new.uid(), new.gid()) == (old.uid(), old.gid()) {
+        return Ok(());
+    }
+    match fchown(file, Some(old.uid()), Some(old.gid())) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        kept => kept,
+    }
+}

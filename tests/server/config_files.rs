@@ -1,0 +1,198 @@
+//! Configuration and ACL files as people save them, and CONFIG REWRITE over several restarts.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use crate::common::server::TempDir;
+use crate::common::{Launch, Server, config, free_port};
+
+/// A folder with `node.conf` in it, from which a node can be started repeatedly.
+struct Installation {
+    dir: Arc<TempDir>,
+    port: u16,
+}
+
+impl Installation {
+    fn new(text: impl AsRef<[u8]>) -> Installation {
+        let installation = Installation { dir: Arc::new(TempDir::new()), port: free_port() };
+        installation.write("node.conf", text);
+        installation
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: impl AsRef<[u8]>) {
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    fn text(&self) -> String {
+        fs::read_to_string(self.path("node.conf")).unwrap()
+    }
+
+    /// The command line of a node whose working directory is the folder.
+    fn launch(&self, args: &[&str]) -> Launch {
+        let launch = Launch::basalt().bare().port(self.port).again(&self.dir, &self.path("node.conf"));
+        let launch = launch.through(&["env", "-C", self.dir.path().to_str().unwrap()]);
+        launch.args(args).args(&["--port", "{port}", "--bind", "127.0.0.1"])
+    }
+
+    /// Rewrites and restarts three times, and asserts that the configuration stays as it is.
+    #[track_caller]
+    fn assert_restarts_unchanged(&self, mut server: Server, args: &[&str]) -> Server {
+        let expected = effective(&server);
+        let mut texts = Vec::new();
+        for _ in 0..3 {
+            server.conn().ok("CONFIG REWRITE");
+            texts.push(self.text());
+            drop(server);
+            server = self.launch(args).start();
+            assert_eq!(effective(&server), expected, "{}", self.text());
+        }
+        assert_eq!(texts[1], texts[2], "the file keeps changing");
+        server
+    }
+}
+
+fn effective(server: &Server) -> BTreeMap<String, String> {
+    let reply = server.conn().cmd("CONFIG GET *");
+    reply.items().chunks(2).map(|pair| (pair[0].text(), pair[1].text())).collect()
+}
+
+fn saved_forms(text: &str) -> Vec<Vec<u8>> {
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    vec![utf16, windows.into_bytes(), text.replace('\n', "\r").into_bytes()]
+}
+
+#[test]
+fn byte_order_marks_utf16_and_cr_line_ends_are_read_and_rewritten() {
+    let acl_files = saved_forms("user alice on nopass ~* +get\nuser bob off\n");
+    for (text, users) in saved_forms("# cache\nmaxmemory 1gb\naclfile users.acl\n").into_iter().zip(acl_files) {
+        let installation = Installation::new(text);
+        installation.write("users.acl", users);
+        let server = installation.launch(&[]).start();
+        assert_eq!(config(&mut server.conn(), "maxmemory"), "1073741824");
+        assert_eq!(server.conn().cmd("ACL USERS").items().len(), 3);
+        installation.assert_restarts_unchanged(server, &[]);
+        assert!(installation.text().starts_with("# cache\nmaxmemory 1gb\n"), "{}", installation.text());
+    }
+}
+
+#[test]
+fn a_refused_line_names_its_cause_and_shows_no_password() {
+    let (node, sentinel): (&[&str], &[&str]) = (&[], &["--sentinel"]);
+    for (text, args, cause) in [
+        ("maxmemory\u{a0}1gb", node, "no-break space (U+00A0)"),
+        ("requirepass\u{a0}s3cret", node, "no-break space"),
+        ("maxmemory 1gb\u{200b}", node, "invisible character (U+200B)"),
+        ("save \u{201c}\u{201d}", node, "typographic quote"),
+        ("hz 5\nr\0e\0q\0u\0i\0r\0e\0p\0a\0s\0s\0 \0s3cret", node, "UTF-16"),
+        ("maxmemory 1gb # why", node, "comment"),
+        ("maxmemory 1gb # it's enough", node, "comment"),
+        ("bind 127.0.0.1 # why", node, "comment"),
+        ("user alice on >s3cret # why", node, "comment"),
+        ("sentinel monitor m 127.0.0.1 1 1 # why", sentinel, "comment"),
+        ("sentinel auth-pass\u{a0}m\u{a0}s3cret", sentinel, "no-break space"),
+    ] {
+        let (status, log) = Installation::new(text).launch(args).run();
+        assert!(!status.success() && log.contains(cause) && !log.contains("s3cret"), "{text:?}: {log}");
+    }
+}
+
+#[test]
+fn a_no_break_space_in_a_value_is_kept_and_reported() {
+    let server = Installation::new("dbfilename dump.rdb\u{a0}\n").launch(&[]).start();
+    assert_eq!(config(&mut server.conn(), "dbfilename"), "dump.rdb\u{a0}");
+    assert!(server.log().contains("node.conf:1: The line contains a no-break space"), "{}", server.log());
+}
+
+#[test]
+fn the_directives_of_stock_files_from_redis_2_6_to_8_8_are_accepted() {
+    let installation = Installation::new(
+        "array-slice-size 4096\narray-sparse-kmax 10\narray-sparse-kmin 5\nlist-max-ziplist-entries 512\n\
+         list-max-ziplist-value 64\nlua-replicate-commands yes\n",
+    );
+    let server = installation.assert_restarts_unchanged(installation.launch(&[]).start(), &[]);
+    assert_eq!(config(&mut server.conn(), "array-slice-size"), "4096");
+}
+
+#[test]
+fn options_that_a_rewrite_copies_to_the_file_count_once() {
+    let installation = Installation::new("save 900 1\n");
+    fs::create_dir(installation.path("data")).unwrap();
+    let args = ["--save", "60 5", "--dir", "./data"];
+    let server = installation.assert_restarts_unchanged(installation.launch(&args).start(), &args);
+    assert_eq!(config(&mut server.conn(), "save"), "900 1 60 5");
+}
+
+#[test]
+fn changes_outlast_the_included_files_that_set_the_same_directives() {
+    let installation = Installation::new("maxmemory 1gb\nuser bob off\ninclude local.conf\n");
+    let included = "maxmemory 2gb\nhz 20\nsave 900 1\nreplicaof 127.0.0.1 {}\nuser alice on nopass\nuser bob off\n";
+    installation.write("local.conf", included.replace("{}", &free_port().to_string()));
+    fs::create_dir(installation.path("data")).unwrap();
+    let args = ["--enable-protected-configs", "yes"];
+    let server = installation.assert_restarts_unchanged(installation.launch(&args).start(), &args);
+    assert!(!installation.text().contains("2gb"), "an unchanged value stays in its file: {}", installation.text());
+
+    let mut conn = server.conn();
+    assert_eq!(
+        conn.argv(&["CONFIG", "SET", "maxmemory", "3gb", "hz", "10", "save", "60 5", "dir", "data"]).text(),
+        "OK"
+    );
+    conn.ok("REPLICAOF NO ONE");
+    conn.ok("ACL SETUSER bob on >password");
+    conn.cmd("ACL DELUSER alice");
+    let server = installation.assert_restarts_unchanged(server, &args);
+    assert_eq!(server.conn().cmd("AUTH bob password").text(), "OK");
+    assert!(server.conn().cmd("AUTH alice any").text().starts_with("WRONGPASS"));
+}
+
+#[test]
+fn a_rewrite_removes_the_temporary_files_of_killed_rewrites() {
+    let installation = Installation::new("");
+    let an_hour_ago = SystemTime::now() - Duration::from_secs(3600);
+    for name in ["node.conf-77-0.tmp", "node.conf-old.tmp"] {
+        File::create(installation.path(name)).unwrap().set_modified(an_hour_ago).unwrap();
+    }
+    installation.write("node.conf-78-0.tmp", "being written");
+    let server = installation.launch(&[]).start();
+    server.conn().ok("CONFIG REWRITE");
+    let exists =
+        ["node.conf-77-0.tmp", "node.conf-old.tmp", "node.conf-78-0.tmp"].map(|name| installation.path(name).exists());
+    assert_eq!(exists, [false, true, true]);
+}
+
+/// Makes file permissions apply to the server even when the tests run as root.
+fn drop_permission_override() -> std::io::Result<()> {
+    const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
+    // SAFETY: both calls take only numbers.
+    let failed = unsafe { libc::geteuid() == 0 && libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_OVERRIDE, 0, 0, 0) != 0 };
+    if failed { Err(std::io::Error::last_os_error()) } else { Ok(()) }
+}
+
+#[test]
+fn a_sentinel_keeps_its_state_when_only_its_file_is_writable() {
+    let monitor = |name: &str| format!("sentinel monitor {name} 127.0.0.1 {} 1", free_port());
+    let installation = Installation::new(format!("{}\n{}\n", monitor("kept"), monitor("removed")));
+    installation.write("server.log", "");
+    let set_mode = |mode| fs::set_permissions(installation.dir.path(), fs::Permissions::from_mode(mode)).unwrap();
+    let start = || installation.launch(&["--sentinel"]).prepare(drop_permission_override).start();
+    set_mode(0o555);
+    let sentinel = start();
+    let id = sentinel.conn().cmd("SENTINEL MYID");
+    sentinel.conn().ok("SENTINEL REMOVE removed");
+    assert!(sentinel.log().contains("overwritten in place"), "{}", sentinel.log());
+    drop(sentinel);
+
+    let sentinel = start();
+    set_mode(0o755);
+    assert_eq!(sentinel.conn().cmd("SENTINEL MYID"), id);
+    assert_eq!(sentinel.conn().cmd("SENTINEL MASTERS").items().len(), 1);
+}
