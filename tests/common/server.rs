@@ -132,7 +132,7 @@ impl Launch {
         Launch::of(binary).bare()
     }
 
-    fn of(binary: PathBuf) -> Launch {
+    pub fn of(binary: PathBuf) -> Launch {
         Launch {
             binary,
             port: free_port(),

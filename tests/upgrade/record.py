@@ -1,0 +1,252 @@
+#!/usr/bin/env python3
+"""Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER
+
+Run it with the first build of a new format version. The folders of earlier versions never change.
+"""
+
+import json
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+# The tests replace these ports, and the folder, with their own.
+FIRST_PORT = 45101
+FOLDER = "/var/lib/basalt"
+FUTURE_MS = 4102444800000
+LIBRARY = "#!lua name=sample\nredis.register_function('answer', function() return 42 end)"
+
+Reply = None | int | str | list["Reply"]
+
+
+def encode(*words: object) -> bytes:
+    parts = [str(word).encode("latin1") for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
+
+
+def wait_until(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 30
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit("timed out")
+        time.sleep(0.05)
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+class Node:
+    """A server in a temporary folder, with one connection. It is killed when `stack` closes."""
+
+    def __init__(self, stack: ExitStack, number: int, config: str, *options: str) -> None:
+        self.port = FIRST_PORT + number
+        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory())).resolve()
+        (self.folder / "users.acl").touch()
+        (self.folder / "node.conf").write_text(f"port {self.port}\nbind 127.0.0.1\n{config}\n")
+        command = [str(Path(sys.argv[1]).resolve()), "node.conf", *options]
+        process = stack.enter_context(subprocess.Popen(command, cwd=self.folder, stdout=subprocess.DEVNULL))
+        stack.callback(process.kill)
+        wait_until(lambda: is_listening(self.port))
+        self.stream = socket.create_connection(("127.0.0.1", self.port), 30).makefile("rwb")
+
+    def send(self, *words: object) -> None:
+        self.stream.write(encode(*words))
+        self.stream.flush()
+
+    def read(self) -> Reply:
+        line = self.stream.readline().decode("latin1").rstrip()
+        kind, rest = line[0], line[1:]
+        if kind == "-":
+            sys.exit(rest)
+        if kind in "$*" and rest == "-1":
+            return None
+        if kind == "$":
+            return self.stream.read(int(rest) + 2)[:-2].decode("latin1")
+        if kind == "*":
+            return [self.read() for _ in range(int(rest))]
+        return int(rest) if kind == ":" else rest
+
+    def call(self, *words: object) -> Reply:
+        self.send(*words)
+        return self.read()
+
+    def run(self, script: str) -> None:
+        for line in script.strip().splitlines():
+            self.call(*line.split())
+
+    def wait_for(self, command: str, text: str) -> None:
+        wait_until(lambda: text in str(self.call(*command.split())))
+
+    def copy(self, name: str, target: Path) -> None:
+        target.write_text((self.folder / name).read_text().replace(str(self.folder), FOLDER))
+
+
+def write_all_types(node: Node, prefix: str) -> None:
+    """Writes every type, in its compact and in its large encoding, with every kind of expiry."""
+    many = [f"m{n}" for n in range(600)]
+    pairs = " ".join(f"{n}.5 {member}" for n, member in enumerate(many))
+    node.run(f"""
+        SET {prefix}number -12345 PXAT {FUTURE_MS}
+        SET {prefix}compressed {"abc" * 500}
+        SETBIT {prefix}bitmap 1000 1
+        PFADD {prefix}sparse a b c
+        RPUSH {prefix}list a 1 b
+        RPUSH {prefix}long-list {" ".join(member * 8 for member in many)}
+        SADD {prefix}integers 1 2 70000
+        SADD {prefix}set a b
+        SADD {prefix}large-set {" ".join(many)}
+        SADDEX {prefix}expiring-set PXAT {FUTURE_MS} MEMBERS 2 a b
+        HSET {prefix}hash a 1 b 2
+        HSET {prefix}large-hash {pairs}
+        HSET {prefix}expiring-hash a 1 b 2
+        HPEXPIREAT {prefix}expiring-hash {FUTURE_MS} FIELDS 1 a
+        ZADD {prefix}zset 1 a 0.1 b -inf c
+        ZADD {prefix}large-zset {pairs}
+        GEOADD {prefix}places 13.36 38.11 Palermo
+        XADD {prefix}stream 1-1 a 1
+        XADD {prefix}stream 2-1 a 2
+        XADD {prefix}stream 3-1 b 3
+        XGROUP CREATE {prefix}stream workers 0
+        XREADGROUP GROUP workers alice COUNT 2 STREAMS {prefix}stream >
+        XDEL {prefix}stream 3-1
+        MULTI
+        INCR {prefix}counter
+        LPOP {prefix}list
+        EXEC
+        SELECT 9
+        SET {prefix}other-database 1
+        SELECT 0
+    """)
+    node.call("SET", f"{prefix}\xff\0\r\n", "\xfe\0")
+    node.call("EVAL", "return redis.call('INCRBY', KEYS[1], 5)", 1, f"{prefix}counter")
+
+
+def answers(node: Node, commands: list[str]) -> str:
+    """The commands with the node's replies, as JSON with one command per line."""
+    return "[\n" + ",\n".join(json.dumps([command, node.call(*command.split())]) for command in commands) + "\n]\n"
+
+
+def record_data(stack: ExitStack, out: Path) -> None:
+    config = "shards 2\nshards-active 2\nappendonly yes\nappendfsync always\naof-timestamp-enabled yes"
+    node = Node(stack, 0, f"{config}\nenable-debug-command yes\nrepl-diskless-sync-delay 0")
+    write_all_types(node, "base:")
+    node.call("FUNCTION", "LOAD", LIBRARY)
+    node.call("BGREWRITEAOF")
+    node.wait_for("INFO persistence", "aof_rewrite_in_progress:0")
+
+    # A replica gets the first half as frames and the second as commands, as the append-only folder does.
+    with socket.create_connection(("127.0.0.1", node.port), 2) as replica:
+        replica.sendall(encode("REPLCONF", "capa", "eof", "capa", "psync2", "capa", "basalt-frames"))
+        replica.recv(len("+OK\r\n"))
+        replica.sendall(encode("PSYNC", "?", -1))
+        (out / "sync.frames").write_bytes(receive_until_silent(replica))
+        replica.sendall(encode("REPLCONF", "ACK", 0))
+        write_all_types(node, "tail:")
+        (out / "sync.stream").write_bytes(receive_until_silent(replica))
+
+    node.call("SAVE")
+    shutil.copy(node.folder / "dump.rdb", out)
+    shutil.copytree(node.folder / "appendonlydir", out / "appendonlydir")
+    checks = ["DEBUG DIGEST", "DBSIZE", "FCALL answer 0"]
+    for prefix in ("base:", "tail:"):
+        checks += [
+            f"GET {prefix}counter",
+            f"PEXPIRETIME {prefix}number",
+            f"HPEXPIRETIME {prefix}expiring-hash FIELDS 2 a b",
+            f"SPEXPIRETIME {prefix}expiring-set MEMBERS 2 a b",
+            f"XPENDING {prefix}stream workers",
+        ]
+    (out / "data.json").write_text(answers(node, checks))
+
+
+def receive_until_silent(connection: socket.socket) -> bytes:
+    received = b""
+    try:
+        while piece := connection.recv(1 << 16):
+            received += piece
+    except TimeoutError:
+        pass
+    return received
+
+
+def record_config(stack: ExitStack, out: Path) -> None:
+    users = """
+        ACL SETUSER shop on >secret ~shop:* %R~prices:* &news db=0 +@all -@dangerous (~queue:* +lpop)
+        ACL SETUSER retired off
+    """
+    node = Node(stack, 1, '# A comment that stays\nslave-read-only no\nrename-command KEYS ""', "--shards", "2")
+    settings = {
+        "maxmemory": "100mb",
+        "maxmemory-policy": "allkeys-lfu",
+        "save": "900 1 60 500",
+        "notify-keyspace-events": "KEx",
+        "masterauth": 'a "b"\\ \n',
+        "client-output-buffer-limit": "pubsub 1mb 1000 5",
+        "latency-tracking-info-percentiles": "50 99.99",
+        "shutdown-on-sigterm": "nosave now",
+    }
+    node.call("CONFIG", "SET", *(word for pair in settings.items() for word in pair))
+    node.run(users + "CONFIG REWRITE")
+    node.copy("node.conf", out / "basalt.conf")
+    checks = [f"CONFIG GET {name}" for name in [*settings, "replica-read-only", "shards"]]
+    (out / "config.json").write_text(answers(node, [*checks, "ACL LIST"]))
+
+    node = Node(stack, 2, "aclfile users.acl")
+    node.run(users + "ACL SAVE")
+    node.copy("users.acl", out / "users.acl")
+    (out / "users.json").write_text(answers(node, ["ACL LIST", "AUTH shop secret"]))
+
+
+def record_cluster(stack: ExitStack, out: Path) -> None:
+    config = "cluster-enabled yes\nrepl-diskless-sync-delay 0\ncluster-announce-hostname node-{}.invalid"
+    first, second, replica = (Node(stack, 3 + n, config.format(n)) for n in range(3))
+    first.run("CLUSTER SET-CONFIG-EPOCH 1\nCLUSTER ADDSLOTSRANGE 0 99 200 8000")
+    second.run("CLUSTER SET-CONFIG-EPOCH 2\nCLUSTER ADDSLOTSRANGE 100 199 8001 16383")
+    first_id, second_id = (str(node.call("CLUSTER", "MYID")) for node in (first, second))
+    for other in (second, replica):
+        first.call("CLUSTER", "MEET", "127.0.0.1", other.port)
+    replica.wait_for("CLUSTER NODES", first_id)
+    replica.call("CLUSTER", "REPLICATE", first_id)
+    first.wait_for("CLUSTER NODES", f"slave {first_id}")
+    first.wait_for("CLUSTER INFO", "cluster_state:ok")
+    first.run(f"CLUSTER SETSLOT 5 MIGRATING {second_id}\nCLUSTER SETSLOT 150 IMPORTING {second_id}\nCLUSTER SAVECONFIG")
+    first.copy("nodes.conf", out / "nodes.conf")
+
+
+def record_sentinels(stack: ExitStack, out: Path) -> None:
+    primary = Node(stack, 6, "repl-diskless-sync-delay 0")
+    replica = Node(stack, 7, f"replicaof 127.0.0.1 {primary.port}")
+    replica.wait_for("INFO replication", "master_link_status:up")
+    config = f"sentinel monitor cache 127.0.0.1 {primary.port} 2\nsentinel parallel-syncs cache 3"
+    plain = Node(stack, 8, config, "--sentinel")
+    separate = Node(stack, 9, f"{config}\nsentinel state-file sentinel.state", "--sentinel")
+    for sentinel in (plain, separate):
+        sentinel.wait_for("SENTINEL MASTER cache", "'num-slaves', '1', 'num-other-sentinels', '1'")
+    plain.wait_for("SENTINEL REPLICAS cache", "'master-link-status', 'ok'")
+    plain.call("SENTINEL", "FAILOVER", "cache")
+    for sentinel, name in ((plain, "sentinel"), (separate, "sentinel-with-state")):
+        sentinel.wait_for("SENTINEL MASTER cache", f"'port', '{replica.port}'")
+        sentinel.run("SENTINEL SET cache down-after-milliseconds 45000\nSENTINEL FLUSHCONFIG")
+        sentinel.copy("node.conf", out / f"{name}.conf")
+    separate.copy("sentinel.state", out / "sentinel.state")
+
+
+def main() -> None:
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    out = Path(sys.argv[2])
+    out.mkdir()
+    for record in (record_data, record_config, record_cluster, record_sentinels):
+        with ExitStack() as stack:
+            record(stack, out)
+
+
+if __name__ == "__main__":
+    main()

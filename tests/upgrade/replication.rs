@@ -1,0 +1,76 @@
+//! Replication between a released node and this one.
+
+use std::fs;
+use std::net::TcpListener;
+
+use crate::common::link::Ending;
+use crate::common::{Conn, Kind, Launch, Link, Server, info_field, info_number, seed, wait_until};
+use crate::support::fake::await_psync;
+use crate::support::{Load, Mix, wait_synced_to};
+use crate::{assert_recorded_replies, sample};
+
+#[test]
+fn a_replica_follows_the_recorded_sync_of_a_released_primary() {
+    let (frames, stream) = (fs::read(sample("sync.frames")).unwrap(), fs::read(sample("sync.stream")).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let replica =
+        Server::basalt(&["--shards", "3", "--enable-debug-command", "yes", "--replicaof", "127.0.0.1", &port]);
+    let mut link = Conn::over(listener.accept().unwrap().0).unwrap();
+    await_psync(&mut link).unwrap();
+    link.send_raw(&frames).unwrap();
+    wait_link_up(&replica);
+    let offset = || info_number(&mut replica.conn(), "slave_repl_offset");
+    let end = offset() + stream.len() as u64;
+    link.send_raw(&stream).unwrap();
+    wait_until("the stream is applied", || offset() == end);
+    replica.conn().ok("REPLICAOF NO ONE");
+    assert_recorded_replies(&replica, "data.json");
+}
+
+fn wait_link_up(replica: &Server) {
+    wait_until("the link is up", || info_field(&mut replica.conn(), "master_link_status").as_deref() == Some("up"));
+}
+
+/// A full sync under load, a partial one after a cut, and a FAILOVER that swaps the roles.
+fn replicates(primary: Launch, replica: Launch) {
+    let options = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--repl-backlog-size", "32mb"];
+    let primary = primary.args(&options).args(&["--shards", "2"]).start();
+    let replica = replica.args(&options).args(&["--shards", "3"]).start();
+    let link = Link::to(primary.port);
+    let load = Load::start(primary.port, seed(), Mix::of(Kind::Basalt(2)));
+    load.wait_for(3000);
+    replica.conn().ok(&format!("REPLICAOF 127.0.0.1 {}", link.port));
+    wait_link_up(&replica);
+    load.wait_for(2000);
+    link.cut(Ending::Reset);
+    wait_until("a partial sync", || info_number(&mut primary.conn(), "sync_partial_ok") == 1);
+    load.wait_for(2000);
+    load.stop();
+    wait_synced_to(primary.port, &[replica.port]);
+    assert_eq!(info_number(&mut primary.conn(), "sync_full"), 1);
+
+    primary.conn().ok("FAILOVER");
+    wait_link_up(&primary);
+    let load = Load::start(replica.port, seed(), Mix::of(Kind::Basalt(3)));
+    load.wait_for(2000);
+    load.stop();
+    wait_synced_to(replica.port, &[primary.port]);
+    assert_eq!(info_number(&mut replica.conn(), "sync_full"), 0);
+}
+
+fn released() -> Launch {
+    Launch::of(std::env::var_os("BASALT_RELEASED").expect("BASALT_RELEASED names the released binary").into())
+}
+
+#[test]
+#[ignore = "needs the released binary: run tests/upgrade/released.sh"]
+fn a_released_primary_replicates_to_this_node() {
+    replicates(released(), Launch::basalt());
+}
+
+#[test]
+#[ignore = "needs the released binary: run tests/upgrade/released.sh"]
+fn this_node_replicates_to_a_released_replica() {
+    replicates(Launch::basalt(), released());
+}
