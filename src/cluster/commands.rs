@@ -129,6 +129,7 @@ impl Cluster {
         if self.myself().primary() != Some(key) {
             self.follow(key);
         }
+        self.has_chosen_primary = true;
         Ok(())
     }
 

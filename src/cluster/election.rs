@@ -6,6 +6,9 @@
 //!
 //! Redis waits half a second or more before it asks, so that FAIL and the replicas' offsets get around. Here the replica fetches the offsets, and sends FAIL
 //! ahead of its request on the same link.
+//!
+//! A primary that has restarted without its data answers like a healthy one. Its replicas rank themselves as after a
+//! failure, and ask for votes as in a forced failover, which Redis and Valkey grant too.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,16 +75,26 @@ impl Cluster {
         let election = self.election.take();
         let Some(primary) = self.myself().primary() else { return };
         let node = &self.table[primary];
+        let has_slots = node.is_voter() || !self.open_slots.is_empty();
+        // Without slots there is nothing to take over, and this replica's keys are obsolete.
+        self.has_chosen_primary |= self.is_primary_empty() && !has_slots;
+        let is_empty = self.is_primary_empty();
         self.election = match election {
-            Some(Election::Asking(attempt)) if self.handover.is_ready() || node.has_failed() => {
+            Some(Election::Asking(attempt)) if self.handover.is_ready() || node.has_failed() || is_empty => {
                 self.count_votes(attempt)
             }
             _ if self.handover.is_ready() => self.can_get_votes().then(|| self.ask_for_votes(0)),
-            _ if node.is_healthy() || (!node.is_voter() && self.open_slots.is_empty()) => None,
+            _ if is_empty => self.can_get_votes().then(|| self.prepare(primary, election)),
+            _ if node.is_healthy() || !has_slots => None,
             Some(Election::Polling { next_ms }) if !node.has_failed() && !self.clock.is_due(next_ms) => election,
             _ if !node.has_failed() => Some(self.poll_voters(primary)),
             _ => Some(self.prepare(primary, election)),
         };
+    }
+
+    /// Whether this replica refuses to copy its present primary. The report may be about the primary before it.
+    pub(super) fn is_primary_empty(&self) -> bool {
+        self.replication.is_primary_empty && !self.has_chosen_primary
     }
 
     /// Redis sends a vote on the link that it has made, and drops it if it has none yet, as just after this node's start.
@@ -139,7 +152,7 @@ impl Cluster {
             Some("cluster-replica-no-failover is set.")
         } else if self.replication.is_loading {
             Some("The data set is being loaded.")
-        } else if factor != 0 && !is_recent {
+        } else if factor != 0 && !is_recent && !self.is_primary_empty() {
             Some(
                 "Disconnected from primary for longer than allowed. Please check the 'cluster-replica-validity-factor' configuration option.",
             )

@@ -27,7 +27,7 @@ impl Cluster {
         let paused_offset = self.handover.paused_offset();
         let options = match body {
             Body::Heartbeat(..) => option::EXTENSIONS,
-            Body::VoteRequest if self.handover.is_ready() => option::FORCE_VOTE,
+            Body::VoteRequest if self.handover.is_ready() || self.is_primary_empty() => option::FORCE_VOTE,
             _ => 0,
         };
         Header {

@@ -174,6 +174,7 @@ impl Cluster {
             self.end_handover();
         } else if matches!(step, Manual::CatchingUp { offset } if self.replication.offset >= offset)
             && self.replication.primary_heard_ms.is_some()
+            && !self.replication.is_link_down
             && !self.replication.is_loading
         {
             info!("All primary replication stream processed, manual failover can start.");

@@ -5,6 +5,7 @@
 //! - `handle(Event, now_ms)`, `command(&Request, now_ms, &mut Writer) -> Outcome`, `wakes_at() -> u64`
 //! - `take_unsaved() -> bool`, `nodes_conf() -> String`, `take_actions() -> Vec<Action>`
 //! - `take_topology_changed() -> bool`, `topology() -> Topology`, `primary_address() -> Option<PrimaryAddress>`, `reset_stats()`
+//! - `has_chosen_primary() -> bool`, `take_chosen_primary() -> bool`
 //! - for slot migration: `take_interruptions()`, `is_failing_over() -> bool`, `wanted_drain() -> Option<Drain>`
 //!
 //! At the end of each tick the driver first saves, then gives the cores the topology and the role, then carries out the actions.
@@ -90,6 +91,10 @@ pub struct ReplicationState {
     /// Of a replica: when it last heard from its primary. `None` if the link has never been up.
     pub primary_heard_ms: Option<u64>,
     pub is_loading: bool,
+    /// Of a replica: it does not receive its primary's stream, so `offset` may belong to another history.
+    pub is_link_down: bool,
+    /// Of a replica: it refuses to copy its primary, which has restarted without its data.
+    pub is_primary_empty: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

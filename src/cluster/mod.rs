@@ -84,6 +84,8 @@ pub struct Cluster {
     /// The primary without replicas that this replica may migrate to, and since when it has none.
     orphan: Option<(NodeId, u64)>,
     replication: ReplicationState,
+    /// See [`Cluster::has_chosen_primary`].
+    has_chosen_primary: bool,
     /// See [`wire::Mark`].
     incarnation: u32,
     revision: u32,
@@ -147,6 +149,7 @@ impl Cluster {
             handover: handover::Handover::default(),
             orphan: None,
             replication: ReplicationState::default(),
+            has_chosen_primary: false,
             incarnation: dice.roll() as u32,
             revision: 0,
             news: News::default(),
@@ -284,6 +287,18 @@ impl Cluster {
     /// Compares with [`Self::primary_address`] without allocating.
     pub fn has_primary_at(&self, address: Option<&PrimaryAddress>) -> bool {
         self.primary_endpoint() == address.map(|address| (address.host.as_str(), address.port))
+    }
+
+    /// Whether this node is to copy its primary even if that is empty: it has changed its role or its primary, or a
+    /// command has named the primary again. A new address of the same primary does not count.
+    pub fn has_chosen_primary(&self) -> bool {
+        self.has_chosen_primary
+    }
+
+    /// Like [`Self::has_chosen_primary`], and resets it. Called once replication follows that primary.
+    pub fn take_chosen_primary(&mut self) -> bool {
+        self.replication.is_primary_empty &= !self.has_chosen_primary;
+        take(&mut self.has_chosen_primary)
     }
 
     fn primary_endpoint(&self) -> Option<(&str, u16)> {

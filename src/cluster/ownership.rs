@@ -356,6 +356,7 @@ impl Cluster {
 
     pub(super) fn change_role(&mut self, role: Role) {
         self.knows_imports = false;
+        self.has_chosen_primary |= self.myself().role != role;
         self.table.set_role(MYSELF, role);
         self.election = None;
         self.end_handover();

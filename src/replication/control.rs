@@ -66,7 +66,9 @@ impl Replication {
                 self.begin_change(io, target, answer);
             }
             Control::TakeRole { target, number, answer } => {
-                self.obey_choice_of_primary();
+                if self.cluster.as_ref().is_none_or(|cluster| cluster.machine.has_chosen_primary()) {
+                    self.obey_choice_of_primary();
+                }
                 self.change_role(io, target, number);
                 answer.send(io, ());
             }

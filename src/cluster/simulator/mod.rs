@@ -1,6 +1,7 @@
 //! Seeded simulations of whole clusters, with the machine and the bytes of production. After every event `world.rs` checks that no slot has two owners in one
 //! epoch; after the faults of a history, all nodes must come to agree. `../README.md` says how to run more and larger ones.
 
+mod empty_restarts;
 mod fuzz;
 mod redis_model;
 mod scenarios;
@@ -48,7 +49,7 @@ fn history(seed: u64) {
 fn inject_fault(world: &mut World) {
     let nodes = world.hosts.len();
     let (host, number) = (world.dice.below(nodes), world.dice.roll());
-    match world.dice.below(13) {
+    match world.dice.below(14) {
         0 | 1 => world.kill(host),
         2 | 3 => (0..nodes).for_each(|host| world.start(host)),
         4 => world.rearrange(|index, host| host.side = (number >> (index % 64) & 1) as usize),
@@ -58,6 +59,7 @@ fn inject_fault(world: &mut World) {
         9 => world.reset_links(host),
         10 => drop(world.command(host, ["failover", "failover force"][number as usize % 2])),
         11 => world.set_offset(host, number % 3),
+        12 => world.restart_empty(host),
         _ => {
             // Two hosts restart, each with the address of the other.
             let other = number as usize % nodes;

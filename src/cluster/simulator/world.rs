@@ -29,6 +29,8 @@ pub struct Host {
     /// Like SIGSTOP.
     pub is_stalled: bool,
     pub offset: u64,
+    /// As a replica: its primary has restarted without data, and it has not been told to copy one since.
+    pub refuses_primary: bool,
     pub are_writes_paused: bool,
     pub may_leave: bool,
     /// The slots whose keys the machine has ordered removed.
@@ -193,7 +195,26 @@ impl World {
     pub fn set_offset(&mut self, host: usize, offset: u64) {
         self.hosts[host].offset = offset;
         let primary_heard_ms = Some(self.hosts[host].clock_ms(self.now_ms));
-        self.tell(host, Event::Replication(ReplicationState { offset, primary_heard_ms, is_loading: false }));
+        let is_primary_empty = self.hosts[host].refuses_primary;
+        let is_link_down = is_primary_empty;
+        let state = ReplicationState { offset, primary_heard_ms, is_loading: false, is_link_down, is_primary_empty };
+        self.tell(host, Event::Replication(state));
+    }
+
+    /// Kills a host and starts it with nodes.conf but without data. Its replicas with data refuse to copy it.
+    pub fn restart_empty(&mut self, host: usize) {
+        self.kill(host);
+        self.hosts[host].offset = 0;
+        self.start(host);
+        let id = self.id(host);
+        for replica in 0..self.hosts.len() {
+            let Host { machine: Some(machine), offset: offset @ 1.., .. } = &self.hosts[replica] else { continue };
+            if machine.myself().primary().is_some_and(|primary| machine.table[primary].id == id) {
+                let offset = *offset;
+                self.hosts[replica].refuses_primary = true;
+                self.set_offset(replica, offset);
+            }
+        }
     }
 
     /// Like kill -9: a save in progress is lost.
@@ -263,7 +284,8 @@ impl World {
     #[track_caller]
     pub fn converge(&mut self, step_ms: u64) -> u64 {
         self.run_until(step_ms, |world| {
-            world.running().all(|machine| machine.state.is_ok) && world.hosts.iter().all(|host| world.is_known(host))
+            world.running().all(|machine| machine.state.is_ok && !machine.is_primary_empty())
+                && world.hosts.iter().all(|host| world.is_known(host))
         })
     }
 
@@ -396,6 +418,11 @@ impl World {
             self.check_claim(index);
         }
         actions.into_iter().for_each(|action| self.act(index, action));
+        if self.hosts[index].machine.as_mut().is_some_and(Cluster::take_chosen_primary)
+            && std::mem::take(&mut self.hosts[index].refuses_primary)
+        {
+            self.set_offset(index, self.hosts[index].offset);
+        }
         if !self.has_migrations && self.hosts[index].machine.as_ref().is_some_and(|it| it.wanted_drain().is_some()) {
             self.tell(index, Event::Drained);
         }

@@ -23,7 +23,7 @@ use crate::base::random::random_u64;
 use crate::cluster::{Action, Cluster, Event, ReplicationState, Request};
 use crate::commands::Error;
 use crate::config::{self, Config, PrimaryAddress};
-use crate::observe::replication::Status;
+use crate::observe::replication::{Status, SyncRefusal};
 use crate::resp::Out;
 use crate::runtime::Event as SocketEvent;
 use crate::shard::barrier::BarrierWork;
@@ -323,12 +323,16 @@ impl Replication {
         let is_loading = self.is_restoring() || self.replica.is_loading();
         let cluster = self.cluster.as_deref_mut()?;
         let progress = self.replica.progress().filter(|_| !cluster.is_changing_role);
+        let is_primary_empty = self.replica.sync_refusal() == Some(SyncRefusal::EmptyPrimary);
         let offset = match cluster.primary {
             None => self.primary.machine.stream().offset(),
+            // Also after a start from files, when the link has never been up.
+            Some(_) if is_primary_empty => self.replica.applier.applied(),
             Some(_) => progress.map_or(0, |(applied, _)| applied),
         };
         let primary_heard_ms = progress.map(|(_, silent_ms)| cluster.now_ms().saturating_sub(silent_ms));
-        let state = ReplicationState { offset, primary_heard_ms, is_loading };
+        let is_link_down = !self.replica.is_streaming();
+        let state = ReplicationState { offset, primary_heard_ms, is_loading, is_link_down, is_primary_empty };
         if state != mem::replace(&mut cluster.replication, state) {
             cluster.tell(Event::Replication(state));
         }
@@ -387,6 +391,10 @@ impl Replication {
         cluster.update_cores(io);
         cluster.release_replies(io);
         let actions = cluster.take_due_actions(now_ms);
+        let follows_primary = !cluster.is_changing_role && cluster.machine.has_primary_at(cluster.primary.as_ref());
+        if follows_primary && cluster.machine.take_chosen_primary() {
+            self.obey_choice_of_primary();
+        }
         self.act_for_cluster(io, actions);
     }
 
