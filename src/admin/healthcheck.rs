@@ -8,7 +8,7 @@ use super::client::{Client, Info, Options};
 use crate::resp::reply::Reply;
 
 const LEVELS: &str = "alive: it answers, if only with an error.
-ready: its data are loaded, as a replica it is synchronised, and its cluster is up.
+ready: its data are loaded, no script keeps it busy, as a replica it is synchronised, and its cluster is up.
 primary: it is ready, and no replica.";
 
 pub fn command() -> Command {
@@ -51,6 +51,8 @@ fn ready(client: &mut Client) -> io::Result<Info> {
     }?;
     require(info.get("loading") != Some("1"), "it is loading its data")?;
     require(info.get("master_link_status") != Some("down"), "it is not synchronised with its primary")?;
+    let is_busy = matches!(client.ask(&["PING"])?, Reply::Error(text) if text.starts_with("BUSY"));
+    require(!is_busy, "it is busy running a script")?;
     if info.get("cluster_enabled") == Some("1") {
         let cluster = Info::of(client.ask(&["CLUSTER", "INFO"])?)?;
         require(cluster.get("cluster_state") == Some("ok"), "its cluster is down")?;

@@ -120,6 +120,9 @@ pub const UNDELIVERED_BUS_BYTES: usize = 256 << 20;
 
 /// How long a script runs before its core serves others.
 pub const SCRIPT_SLICE: Duration = Duration::from_millis(1);
+/// From this age on, requests for all keys wait for a script outside the lock queues. For a shorter script that would only add
+/// messages.
+pub const SCRIPT_LONG_AFTER: Duration = Duration::from_millis(10);
 /// From when on SCRIPT KILL takes a script for one that is meant, if `busy-reply-threshold` is not lower.
 pub const SCRIPT_KILLABLE_AFTER: Duration = Duration::from_millis(100);
 /// Keys that a script may touch, times that it may fetch some from other cores, and bytes of messages and events that it may hold back. Beyond any of

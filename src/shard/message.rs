@@ -104,6 +104,8 @@ pub enum Notice {
     },
     /// This lock of the receiver is held by a script that has run for too long.
     LockIsBusy(Ticket, ScriptKind),
+    /// A long script has ended, or has passed `busy-reply-threshold`.
+    LongScriptsChanged,
     /// What the script of this client of the receiver was denied, for ACL LOG.
     ScriptDenials(SocketId, Vec<Denial>),
     /// This transaction of the receiver waits for such a lock, and cannot be refused.
@@ -215,6 +217,7 @@ impl Shard {
         match notice {
             Notice::CancelCheckOut { transaction } => self.end_wait_for_locks(io, from, transaction),
             Notice::LockIsBusy(ticket, kind) => self.mark_busy(ticket, kind),
+            Notice::LongScriptsChanged => self.on_long_scripts_changed(io),
             Notice::ScriptDenials(socket, denials) => self.on_script_denials(io, socket, denials),
             Notice::TransactionIsStuck(transaction, kind) => self.on_stuck(io, transaction, kind),
             Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.unwatch_here(watched)),

@@ -62,6 +62,7 @@ impl Shard {
             || self.loading() != Loading::No
             || demands_replicas(&self.config)
             || DiskTrouble::of(&self.shared).is_some()
+            || self.shared.long_scripts.busy_kind().is_some()
     }
 
     /// What is to be looked at of a client's command. EXEC stands for all that its block does.
@@ -86,6 +87,10 @@ impl Shard {
         let writes = has.has(Flags::WRITE);
         if writes && self.role() == Role::Primary {
             self.disk_trouble()?;
+            // The calls of a script are checked in `may_call`, which exempts the busy script itself.
+            if !self.data.in_script {
+                self.may_write_beside_scripts()?;
+            }
         }
         match self.role() {
             Role::Primary if writes && !self.has_good_replicas() => return Err(NO_REPLICAS),

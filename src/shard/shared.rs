@@ -10,6 +10,7 @@ use super::InProcess;
 use super::clients::moves::Transit;
 use super::growth::Request;
 use super::processors::Processors;
+use super::scripts::LongScripts;
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::{Config, MAX_SHARDS};
@@ -67,6 +68,7 @@ pub struct Shared {
     pub scripts: Arc<Registry>,
     /// Scripts that hold locks and have passed `busy-reply-threshold`.
     pub busy_scripts: AtomicUsize,
+    pub long_scripts: LongScripts,
     /// Where the HTTP server connects, if there is one.
     pub in_process: Option<Arc<InProcess>>,
     /// The main thread, which starts executors.
@@ -122,6 +124,7 @@ impl Shared {
             in_process: None,
             scripts: Arc::default(),
             busy_scripts: AtomicUsize::new(0),
+            long_scripts: LongScripts::default(),
         }
     }
 

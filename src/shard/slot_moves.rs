@@ -9,6 +9,7 @@
 //! - many keys move in several steps ([`TRANSFERS_A_STEP`]), between which clients have as much time as the last one has taken
 //! - what does not come to its end in time ([`Need`]), a snapshot, and a data set that is being loaded end the move: commands go on, and the slots that
 //!   have not moved yet stay where they are
+//! - while a long script runs, a move is refused without holding any command back
 //!
 //! One move at a time; whoever asks for another one is refused. Shards are added at such a standstill, too ([`growth`]).
 
@@ -45,6 +46,7 @@ const LEAST_LOOKS: usize = 3;
 const LOOK_AGAIN: Duration = Duration::from_micros(100);
 
 const MOVING: Error = Error::text("ERR slots are changing their core already");
+const LONG_SCRIPT: Error = Error::text("BUSY slots cannot move: a long script is running");
 const ENDING: Error = Error::text("ERR server is shutting down");
 
 /// How much a move may delay clients.
@@ -192,6 +194,10 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
 
 /// Lets everything come to its end, and takes the step.
 async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(), Error> {
+    // A script that has outlasted the patience once is unlikely to end within it, and each try would stall all clients.
+    if on_all(core, move |shard, _| shard.has_script_older_than(need.patience())).await.contains(&true) {
+        return Err(LONG_SCRIPT);
+    }
     // What takes long anyway holds nobody up.
     let early = find_hindrance(core, &step, None).await.filter(|found| *found > Hindrance::Commands);
     let lock = match early {

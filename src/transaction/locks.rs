@@ -324,11 +324,6 @@ impl<W> LockTable<W> {
         self.request(ticket).is_some()
     }
 
-    /// Whether a request is for the whole shard.
-    pub fn claims_whole(&self, ticket: Ticket) -> bool {
-        self.request(ticket).is_some_and(|request| request.reach.whole.is_some())
-    }
-
     /// The requests that wait for this one, which may be waiting itself.
     pub fn waiting_for(&self, ticket: Ticket) -> impl Iterator<Item = (Ticket, &W)> {
         self.requests.iter().enumerate().filter_map(move |(index, request)| {

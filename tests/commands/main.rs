@@ -9,6 +9,7 @@ mod blocking_streams;
 mod claimed_keys;
 mod expiry_memory;
 mod keyspace_events;
+mod long_scripts;
 mod migrate;
 mod pubsub;
 mod rdb;

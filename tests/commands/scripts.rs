@@ -116,7 +116,7 @@ fn an_endless_script_holds_up_only_who_needs_its_keys() {
         let mut conns: Vec<Conn> = (0..shards).map(|_| server.conn()).collect();
         assert!(!conns[0].cmd("BGSAVE").is_error());
         for conn in &mut conns {
-            assert_eq!(conn.cmd("PING").text(), "PONG");
+            assert!(is_busy(&conn.cmd("PING")));
             conn.ok("MSET a 1 b 2 {held}c 3");
             assert_eq!(conn.argv(&["EVAL", "return redis.call('get', KEYS[1])", "1", "{held}c"]).text(), "3");
             for line in [
@@ -247,14 +247,13 @@ fn messages_of_one_client_keep_their_order_over_cores() {
 fn a_replica_whose_stream_waits_for_a_script_says_so() {
     let primary = Server::basalt(&["--repl-diskless-sync-delay", "0"]);
     let replica = node(2);
-    // Only the core on which the stream waits says so. Two could share the other one, while a connection that is closing still counts.
     let mut conns = [(); 4].map(|()| replica.conn());
     conns[0].ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
     wait_until("the link is up", || info_field(&mut conns[0], "master_link_status").as_deref() == Some("up"));
     assert_eq!(conns[0].cmd("HELLO 2").get("role").expect("the field").text(), "replica");
     let _runner = start_endless(&replica, "EVAL_RO", ENDLESS);
     primary.conn().ok("FLUSHALL");
-    wait_until("the node is busy", || conns.iter_mut().any(|conn| is_busy(&conn.cmd("PING"))));
+    wait_until("the node is busy", || conns.iter_mut().all(|conn| is_busy(&conn.cmd("PING"))));
     conns[0].ok("SCRIPT KILL");
     wait_until("it serves again", || conns[0].cmd("GET held").is_nil());
 }

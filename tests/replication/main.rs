@@ -9,6 +9,7 @@ mod families;
 #[allow(dead_code)]
 mod generator;
 
+mod busy_scripts;
 mod damage;
 mod deployed;
 mod digests;

@@ -52,6 +52,18 @@ fn the_healthcheck_knows_roles_and_passwords() {
 }
 
 #[test]
+fn a_node_with_a_busy_script_is_alive_but_not_ready() {
+    let node = Server::basalt(&["--shards", "2", "--busy-reply-threshold", "20"]);
+    let (mut runner, mut conn) = (node.conn(), node.conn());
+    runner.send(&["EVAL", "while true do end", "0"]).expect("sent");
+    wait_until("the script is busy", || conn.cmd("PING").is_error());
+    assert_eq!(check(node.port, "alive"), Ok(()));
+    assert_fails(node.port, "primary", "busy running a script");
+    conn.ok("SCRIPT KILL");
+    assert_eq!(check(node.port, "primary"), Ok(()));
+}
+
+#[test]
 fn the_watchdog_is_fed() {
     let launch = Launch::basalt().args(&["--supervised", "systemd", "--shards", "2"]);
     let path = launch.dir().join("notify");

@@ -3,15 +3,16 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::long::Stage;
 use super::suspended::Status;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
-use crate::shard::Shard;
 use crate::shard::fanout::{Call, written};
 use crate::shard::limits::SCRIPT_KILLABLE_AFTER;
 use crate::shard::transactions::busy::ScriptKind;
+use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Mode;
 
 const NOT_BUSY: Error = Error::text("NOTBUSY No scripts in execution right now.");
@@ -50,8 +51,16 @@ impl Shard {
     fn long_scripts(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
         self.scripts.under_way.iter_mut().filter_map(|(_, status)| {
             let running = status.running_since?.elapsed();
-            (status.is_busy || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
+            (status.stage == Stage::Busy || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
         })
+    }
+
+    /// A killed script ends in its next turn. PING must succeed as soon as the kill is answered.
+    fn stop_counting_killed(&mut self, io: &mut ShardIo) {
+        let killed = self.scripts.under_way.iter().filter(|(_, status)| status.is_killed).map(|(index, _)| index);
+        for index in killed.collect::<Vec<_>>() {
+            self.set_script_stage(io, index, Stage::Unnoticed);
+        }
     }
 }
 
@@ -75,7 +84,7 @@ pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
         let found = call.on_all(|shard, _| {
             let mut all = shard.scripts.under_way.iter().map(|(_, status)| status);
             all.find(|status| status.may_write && status.running_since.is_some())
-                .map(|status| (status.is_busy, status.kind))
+                .map(|status| (status.stage == Stage::Busy, status.kind))
         });
         match found.await.into_iter().flatten().next() {
             None => break,
@@ -97,8 +106,12 @@ async fn kill(call: Rc<Call>, kind: ScriptKind) -> Result<Out, Error> {
             Ok(())
         }
     };
-    let outcomes: Vec<Vec<Outcome>> = call.on_all(move |shard, _| shard.long_scripts().map(kill).collect()).await;
-    outcomes.into_iter().flatten().reduce(Result::or).unwrap_or(Err(NOT_BUSY))?;
+    let outcomes = call.on_all(move |shard, io| {
+        let outcomes: Vec<Outcome> = shard.long_scripts().map(kill).collect();
+        shard.stop_counting_killed(io);
+        outcomes
+    });
+    outcomes.await.into_iter().flatten().reduce(Result::or).unwrap_or(Err(NOT_BUSY))?;
     call.ok()
 }
 

@@ -204,6 +204,9 @@ impl Shard {
         }
         if !footprint.wrote && self.gates.guarded {
             self.guard(traits)?;
+            if command.flags.has(Flags::WRITE) && !footprint.is_busy {
+                self.may_write_beside_scripts()?;
+            }
         }
         if !footprint.wrote && footprint.is_out_of_memory && command.flags.has(Flags::DENYOOM) {
             return Err(Error::OutOfMemory);

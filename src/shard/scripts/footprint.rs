@@ -49,6 +49,8 @@ pub(super) struct Footprint {
 
     has_everything: bool,
     pub was_suspended: bool,
+    /// It has passed `busy-reply-threshold`.
+    pub is_busy: bool,
     /// The keys at hand; with the whole node only those of other cores.
     keys: HashMap<Name, Key>,
     /// The key that was named last, and its hash: most calls are on the key of the one before.
@@ -172,7 +174,7 @@ impl Shard {
         let database = usize::from(invocation.origin.database);
         (footprint.database, footprint.now_ms, footprint.transaction) = (database, self.now_ms, transaction);
         (footprint.wrote, footprint.tells_of_unsaved, footprint.was_suspended) = (false, false, false);
-        (footprint.time_us, footprint.has_receivers) = (None, false);
+        (footprint.time_us, footprint.has_receivers, footprint.is_busy) = (None, false, false);
         footprint.has_everything = scope == Scope::Everything;
         footprint.log = self.log_of_block(invocation);
         if self.gates.cluster {

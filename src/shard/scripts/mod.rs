@@ -15,6 +15,7 @@
 pub mod admin;
 mod calls;
 mod footprint;
+mod long;
 mod suspended;
 
 use std::rc::Rc;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 
 use slab::Slab;
 
+pub use long::LongScripts;
 pub use suspended::Job;
 
 use super::limits::SCRIPTS_UNDER_WAY;

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::footprint::Fetched;
+use super::footprint::{Fetched, Footprint};
+use super::long::Stage;
 use super::{Attempt, Ending, Invocation, Need, Progress, Scope, calls, declared_keys};
 use crate::commands::traits::Traits;
 use crate::commands::{Error, Handler, Server, clipped};
@@ -15,6 +16,7 @@ use crate::resp::OwnedArgs;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
 use crate::shard::fanout::on_all;
+use crate::shard::limits::SCRIPT_LONG_AFTER;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::transactions::cross_core::Work;
 use crate::shard::{Notice, Shard, ShardIo};
@@ -53,8 +55,7 @@ pub(super) struct Status {
     pub may_write: bool,
     pub wrote: bool,
     pub is_killed: bool,
-    /// It has passed `busy-reply-threshold`.
-    pub is_busy: bool,
+    pub stage: Stage,
 }
 
 impl Job {
@@ -96,7 +97,7 @@ impl Shard {
             may_write: invocation.traits.propagate(),
             wrote: false,
             is_killed: false,
-            is_busy: false,
+            stage: Stage::Unnoticed,
         });
         let job = Job { invocation, batch, started, status, busy_locks: 0, awaits: None, has_retried: false };
         self.go_on_with_script(io, Box::new(job), progress);
@@ -182,15 +183,15 @@ impl Shard {
     fn go_on_with_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, progress: Progress) {
         match progress {
             Progress::Waits(scope) => {
-                self.end_busy(&mut job);
+                self.end_busy(io, &mut job);
                 self.lock_for_script(io, job, scope);
             }
-            Progress::Suspended(attempt, need) => {
-                self.watch_duration(io, &mut job, &attempt);
+            Progress::Suspended(mut attempt, need) => {
+                self.watch_duration(io, &mut job, &mut attempt.footprint);
                 self.provide(io, job, attempt, need);
             }
             Progress::Delivering(ending) => {
-                self.end_busy(&mut job);
+                self.end_busy(io, &mut job);
                 self.post_publications(io);
                 let Some((core, tasks)) = self.executor() else { return };
                 tasks.spawn(async move {
@@ -199,7 +200,7 @@ impl Shard {
                 });
             }
             Progress::Ended(ending) => {
-                self.end_busy(&mut job);
+                self.end_busy(io, &mut job);
                 self.finish_script(io, *job, ending);
             }
         }
@@ -262,15 +263,18 @@ impl Shard {
     }
 
     /// Marks the locks of a script as busy once it has run for too long.
-    fn watch_duration(&mut self, io: &mut ShardIo, job: &mut Job, attempt: &Attempt) {
+    fn watch_duration(&mut self, io: &mut ShardIo, job: &mut Job, footprint: &mut Footprint) {
         let status = &mut self.scripts.under_way[job.status];
-        status.wrote = attempt.footprint.wrote;
+        status.wrote = footprint.wrote;
         let (kind, running) = (status.kind, status.running_since.get_or_insert_with(Instant::now).elapsed());
         let threshold = Duration::from_millis(self.config.busy_reply_threshold);
         if threshold.is_zero() || running < threshold {
+            if running >= SCRIPT_LONG_AFTER && status.stage == Stage::Unnoticed && footprint.holds_anything() {
+                self.set_script_stage(io, job.status, Stage::Blocking);
+            }
             return;
         }
-        if !std::mem::replace(&mut status.is_busy, true) {
+        if !std::mem::replace(&mut footprint.is_busy, true) {
             warn!(
                 "Slow script detected: still in execution after {} milliseconds. You can try killing the script using the {} KILL command. Script name is: {}.",
                 running.as_millis(),
@@ -278,7 +282,7 @@ impl Shard {
                 clipped(job.batch.args(&job.batch.requests[0]).get(1)).escape_ascii()
             );
         }
-        let (tickets, transactions) = attempt.footprint.locks();
+        let (tickets, transactions) = footprint.locks();
         let of_block = self.whole_node_transaction().filter(|_| job.invocation.in_block);
         let mut locks: Vec<_> = tickets.iter().map(|ticket| (self.id, *ticket)).collect();
         transactions.chain(of_block).for_each(|transaction| locks.extend(self.tickets_of(transaction)));
@@ -289,10 +293,13 @@ impl Shard {
             }
             locks.into_iter().for_each(|(core, ticket)| self.notify(io, core, Notice::LockIsBusy(ticket, kind)));
         }
+        // After the locks are marked: deferred requests queue now, and are refused at once.
+        self.set_script_stage(io, job.status, Stage::Busy);
     }
 
     /// An attempt is over.
-    fn end_busy(&mut self, job: &mut Job) {
+    fn end_busy(&mut self, io: &mut ShardIo, job: &mut Job) {
+        self.set_script_stage(io, job.status, Stage::Unnoticed);
         self.scripts.under_way[job.status].running_since = None;
         if std::mem::take(&mut job.busy_locks) > 0 {
             self.shared.busy_scripts.fetch_sub(1, Ordering::Relaxed);

@@ -49,12 +49,6 @@ impl Shard {
         if self.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
     }
 
-    /// For PING, by which Sentinels learn that a node serves no key at all.
-    pub(in crate::shard) fn node_is_not_busy(&self) -> Outcome {
-        let whole = self.transactions.busy.iter().find(|(ticket, _)| self.transactions.locks.claims_whole(**ticket));
-        whole.map_or(Ok(()), |(_, kind)| Err(kind.busy()))
-    }
-
     #[cold]
     pub(super) fn refuse_waiters(&mut self, io: &mut ShardIo) {
         let locks = &self.transactions.locks;

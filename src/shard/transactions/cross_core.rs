@@ -440,7 +440,7 @@ impl Shard {
                 job(self, io, Ok(()));
                 self.release_lock(ticket);
             }
-            None => drop(self.acquire(claims, Waiter::Job(job))),
+            None => self.queue_or_defer(claims, job),
         }
     }
 
@@ -452,7 +452,10 @@ impl Shard {
                 self.refuse_waiters(io);
             }
             if !self.transactions.under_way.is_waiting() && self.transactions.ready_keys.ready.is_empty() {
-                if self.transactions.under_way.waiting_whole.is_empty() || self.transactions.under_way.whole.is_some() {
+                if self.transactions.under_way.waiting_whole.is_empty()
+                    || self.transactions.under_way.whole.is_some()
+                    || self.defers_next_whole()
+                {
                     return;
                 }
                 self.retry_next_script(io);
@@ -513,7 +516,10 @@ impl Shard {
 
     /// Begins what locks every key there is, when those before it on this core are through. Its number, if it has begun.
     pub(in crate::shard) fn begin_whole(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> Option<usize> {
-        if self.transactions.under_way.whole.is_some() || !self.transactions.under_way.waiting_whole.is_empty() {
+        if self.transactions.under_way.whole.is_some()
+            || !self.transactions.under_way.waiting_whole.is_empty()
+            || self.defers_new_whole(&work)
+        {
             self.transactions.under_way.waiting_whole.push_back((plan.into_parts(), work));
             return None;
         }
@@ -524,6 +530,7 @@ impl Shard {
     /// Begins the next of those, if none is under way. A script that may do without is left to [`Shard::retry_next_script`].
     pub(super) fn begin_next_whole(&mut self, io: &mut ShardIo) {
         while self.transactions.under_way.whole.is_none()
+            && !self.defers_next_whole()
             && let Some((parts, work)) = self.transactions.under_way.waiting_whole.pop_front()
         {
             if matches!(&work, Work::Script(job) if job.may_retry()) {

@@ -6,6 +6,7 @@
 pub mod blocking;
 pub mod busy;
 pub mod cross_core;
+mod deferred;
 pub mod multi;
 mod put_off;
 pub mod ready_keys;
@@ -26,6 +27,7 @@ pub struct Transactions {
     locks: LockTable<cross_core::Waiter>,
     /// The locks of scripts that have run for too long.
     busy: HashMap<Ticket, busy::ScriptKind>,
+    deferred: deferred::Deferred,
     watches: WatchTable,
     waiters: WaiterTable,
     ready_keys: ready_keys::ReadyKeys,
@@ -55,7 +57,7 @@ impl Transactions {
 
     /// Nothing is under way but so many transactions.
     pub fn are_still(&self, but: usize) -> bool {
-        self.under_way.are_still(but) && self.ready_keys.are_still()
+        self.under_way.are_still(but) && self.deferred.is_empty() && self.ready_keys.are_still()
     }
 
     /// EXEC fails for whoever watches this key.

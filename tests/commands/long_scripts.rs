@@ -1,0 +1,85 @@
+//! Operations that need the whole node wait for a long script without stalling other clients.
+
+use crate::common::{Conn, Server, wait_until};
+
+const SHARDS: usize = 3;
+
+/// A node on which no script ever counts as busy.
+fn node() -> Server {
+    let shards = SHARDS.to_string();
+    Server::basalt(&["--shards", &shards, "--enable-debug-command", "yes", "--busy-reply-threshold", "0"])
+}
+
+/// Starts an endless function that holds the key `held`, and waits until the node reports it as long.
+fn start_endless(server: &Server) -> Conn {
+    let (mut runner, mut observer) = (server.conn(), server.conn());
+    runner.argv(&[
+        "FUNCTION",
+        "LOAD",
+        "#!lua name=lib\nredis.register_function('spin', function() while true do end end)",
+    ]);
+    runner.send(&["FCALL", "spin", "1", "held"]).expect("sent");
+    wait_until("the function is long", || {
+        !observer.cmd("FUNCTION STATS").get("running_script").expect("the field").is_nil()
+    });
+    runner
+}
+
+#[test]
+fn slots_do_not_try_to_move_while_a_long_script_runs() {
+    let server = node();
+    let (mut runner, mut conn) = (start_endless(&server), server.conn());
+    // An attempt that holds clients back fails with "commands that are under way take too long".
+    assert_eq!(conn.cmd("DEBUG CORE-SLOTS 16384 0 0").text(), "BUSY slots cannot move: a long script is running");
+    conn.ok("FUNCTION KILL");
+    assert!(runner.read().expect("a reply").is_error());
+    wait_until("the slots move", || !conn.cmd("DEBUG CORE-SLOTS 16384 0 0").is_error());
+}
+
+#[test]
+fn requests_for_all_keys_wait_without_stalling_other_clients() {
+    let server = node();
+    let (mut runner, mut conn) = (start_endless(&server), server.conn());
+    assert!(!conn.cmd("BGSAVE").is_error());
+    let requests: [&[&str]; 5] = [
+        &["DBSIZE"],
+        &["SCAN", "0", "COUNT", "1000"],
+        &["KEYS", "*"],
+        &["FUNCTION", "DELETE", "lib"],
+        &["EVAL", "return redis.call('dbsize')", "0"],
+    ];
+    let mut waiting = requests.map(|request| {
+        let mut waiter = server.conn();
+        waiter.send(request).expect("sent");
+        waiter
+    });
+    // These keys cover all shards, and the round trips give the requests time to arrive.
+    for round in 0..100 {
+        conn.ok(&format!("SET key{round} 1"));
+    }
+    assert!(waiting.iter_mut().all(|waiter| waiter.read_if_there().expect("open").is_none()));
+    conn.ok("FUNCTION KILL");
+    assert!(runner.read().expect("a reply").is_error());
+    let replies = waiting.map(|mut waiter| waiter.read().expect("a reply"));
+    assert!(replies.iter().all(|reply| !reply.is_error()), "{replies:?}");
+    assert_eq!((replies[0].int(), replies[4].int()), (100, 100));
+    wait_until("the snapshot is saved", || server.dir().join("dump.rdb").exists());
+}
+
+#[test]
+fn waiting_requests_are_refused_when_the_script_becomes_busy() {
+    let server = node();
+    let (_runner, mut conn) = (start_endless(&server), server.conn());
+    let waiting = [&["DBSIZE"][..], &["SCAN", "0", "COUNT", "1000"]].map(|request| {
+        let mut waiter = server.conn();
+        waiter.send(request).expect("sent");
+        waiter
+    });
+    conn.ok("SET other 1");
+    conn.ok("CONFIG SET busy-reply-threshold 1");
+    for mut waiter in waiting {
+        assert!(waiter.read().expect("a reply").text().starts_with("BUSY"));
+    }
+    conn.ok("FUNCTION KILL");
+    assert_eq!(conn.cmd("PING").text(), "PONG");
+}
