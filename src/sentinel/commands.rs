@@ -115,7 +115,8 @@ impl Sentinel {
             "pending-scripts" => self.write_scripts(out),
             "failover" => {
                 let request = match args.len() {
-                    3 => Request::Forced,
+                    3 => Request::Planned,
+                    4 if args.is(3, "force") => Request::Forced,
                     4 if args.is(3, "coordinated") => Request::Coordinated,
                     _ => return Err(Error::Syntax),
                 };
@@ -171,7 +172,10 @@ impl Sentinel {
     }
 
     fn remove(&mut self, name: &str) -> Result<(), Error> {
-        let group = self.groups.remove(name).ok_or(NO_SUCH_PRIMARY)?;
+        let mut group = self.groups.remove(name).ok_or(NO_SUCH_PRIMARY)?;
+        if group.failover.is_handing_over() {
+            self.revert_hand_over(&mut group);
+        }
         self.tell(Level::Warning, "-monitor", &group, &group.primary, "");
         self.unsaved = true;
         let Group { primary, replicas, sentinels, .. } = *group;
@@ -190,6 +194,8 @@ impl Sentinel {
                     // Everybody else knows the new primary already.
                     let promoted = group.current().address.clone();
                     sentinel.switch_primary(group, &promoted);
+                } else {
+                    sentinel.revert_hand_over(group);
                 }
                 let replicas = std::mem::take(&mut group.replicas).into_values();
                 for instance in replicas.chain(std::mem::take(&mut group.sentinels).into_values()) {
@@ -221,7 +227,7 @@ impl Sentinel {
         if group.failover.stage.is_some() {
             return Err(Error::text("INPROG Failover already in progress"));
         }
-        if self.best_replica(group).is_none() {
+        if !self.has_candidate(group) {
             return Err(Error::text("NOGOODSLAVE No suitable replica to promote"));
         }
         info!("Executing user requested FAILOVER of '{name}'");
@@ -348,7 +354,7 @@ impl Sentinel {
             (matches!(instance.moving, Moving::Sent { .. }), "reconf_sent"),
             (instance.moving == Moving::Synchronising, "reconf_inprog"),
             (instance.moving == Moving::Done, "reconf_done"),
-            (is_primary && group.failover.request == Some(Request::Forced), "force_failover"),
+            (is_primary && group.failover.needs_no_votes(), "force_failover"),
             (link.is_some_and(|link| link.killed_script), "script_kill_sent"),
             (instance.rebooted_ms.is_some(), "master_reboot"),
         ];
@@ -514,7 +520,7 @@ fn replica_fields(fields: &mut Vec<(&'static str, String)>, replica: &Instance) 
         ("master-link-status", if report.link_up { "ok" } else { "err" }.to_owned()),
         ("master-host", host),
         ("master-port", port.to_string()),
-        ("slave-priority", report.priority.unwrap_or(super::failover::DEFAULT_PRIORITY).to_string()),
+        ("slave-priority", replica.priority.unwrap_or(super::selection::DEFAULT_PRIORITY).to_string()),
         ("slave-repl-offset", report.offset.to_string()),
         ("replica-announced", u8::from(report.announced || replica.info_ms.is_none()).to_string()),
     ]);

@@ -1,7 +1,8 @@
 //! A failover, from the agreement that the primary is down to the group with another one.
 //!
 //! The leader of an epoch asks all replicas how much they have, makes the best one a primary, lets the others and the old primary follow it, and tells
-//! everybody. What is different in one that the operator has asked for is in [`super::planned`].
+//! everybody. [`super::selection`] chooses the replica. A failover that the operator has asked for differs as
+//! [`super::planned`] describes.
 
 use tracing::{info, warn};
 
@@ -10,7 +11,8 @@ use super::group::{Group, Settings};
 use super::info::Role;
 use super::instance::{Instance, Kind, Moving};
 use super::link::{Asked, Owner};
-use super::planned::{HandOver, Request};
+use super::planned::{ABANDONED_MS, HandOver, Request};
+use super::restart::Restart;
 use super::{Action, Level, Sentinel};
 
 /// The steps, by the names that Redis's Sentinel gives them.
@@ -59,8 +61,10 @@ pub struct Failover {
     pub stage_since: u64,
     /// Somebody has asked for it: no agreement is needed.
     pub request: Option<Request>,
-    /// The primary hands over by itself.
+    /// How far the hand-over of a healthy primary is.
     pub hand_over: Option<HandOver>,
+    /// How many INFO commands were sent before this step. Their replies do not show its effect.
+    pub infos_before: u64,
     /// The name of the replica that takes over.
     pub promoted: Option<String>,
     /// When the last one began, or the vote went to another Sentinel. The next does not begin before twice the time that one may take.
@@ -79,6 +83,10 @@ impl Failover {
         self.stage == Some(Stage::WaitPromotion) && self.hand_over.is_some()
     }
 
+    pub fn needs_no_votes(&self) -> bool {
+        matches!(self.request, Some(Request::Planned | Request::Forced))
+    }
+
     /// Whether the replica is the primary by now.
     pub fn has_promoted(&self) -> bool {
         self.stage >= Some(Stage::ReconfigureReplicas)
@@ -90,8 +98,14 @@ const VOTE_MS: u64 = 10;
 const MAX_DELAY_MS: u64 = 1000;
 /// When a Sentinel stands for election again that could not write down its vote.
 const UNSAVED_PAUSE_MS: u64 = 5000;
-/// How long the leader waits for replicas to tell how much they have.
-const SELECT_MS: u64 = 500;
+/// How often a Redis Sentinel tries to connect to a primary that is gone.
+const REDIS_RECONNECT_MS: u64 = 1000;
+/// The part of that period in which a promotion is announced well before its next attempt.
+const REDIS_READY_MS: std::ops::Range<u64> = 600..850;
+/// For how many periods its attempts keep in step with the loss of the primary. Each is up to 100 ms late.
+const REDIS_PERIODS_IN_STEP: u64 = 3;
+/// From this `down-after-milliseconds` on, a Redis Sentinel reaches a new primary in time whenever it learns of it.
+const REDIS_SAFE_DOWN_AFTER_MS: u64 = 1500;
 
 impl Sentinel {
     pub(super) fn tend_failover(&mut self, group: &mut Group) {
@@ -114,7 +128,7 @@ impl Sentinel {
         }
     }
 
-    fn enter(&mut self, group: &mut Group, stage: Stage) {
+    pub(super) fn enter(&mut self, group: &mut Group, stage: Stage) {
         group.failover.stage = Some(stage);
         group.failover.stage_since = self.clock.now_ms;
     }
@@ -147,7 +161,10 @@ impl Sentinel {
     fn leaves_it_to_another(&mut self, group: &mut Group) -> bool {
         let Some(attempted_ms) = group.failover.attempted_ms else { return false };
         let other = group.vote.as_ref().filter(|vote| **vote != self.identity.id);
-        let is_gone = |leader: &String| group.sentinels.get(leader).is_none_or(|leader| leader.down_since.is_some());
+        let refuses = |leader: &Instance| self.links.get(&leader.link).is_some_and(|link| link.refused_since.is_some());
+        let is_gone = |leader: &String| {
+            group.sentinels.get(leader).is_none_or(|leader| leader.down_since.is_some() || refuses(leader))
+        };
         if other.is_some_and(is_gone) {
             return false; // nothing comes of it any more
         }
@@ -217,20 +234,14 @@ impl Sentinel {
         group.failover.course.voters = group.sentinels.len() + 1;
         let has_own_vote = group.vote_epoch == group.failover.epoch;
         let is_elected = count.own >= count.needed && has_own_vote;
-        if is_elected || (group.failover.request == Some(Request::Forced) && self.goes_on_alone(group, &count)) {
+        if is_elected || (group.failover.needs_no_votes() && self.goes_on_alone(group, &count)) {
             self.tell(Level::Warning, "+elected-leader", group, &group.primary, "");
             if self.crashes.after_election {
                 return self.crash();
             }
             group.failover.course.elected_ms = self.clock.now_ms;
             group.failover.splits = 0;
-            self.enter(group, Stage::SelectReplica);
-            self.tell(Level::Warning, "+failover-state-select-slave", group, &group.primary, "");
-            let Group { settings, primary, replicas, .. } = group;
-            if primary.role == Role::Replica {
-                self.ask_info(settings, primary);
-            }
-            return replicas.values_mut().for_each(|replica| self.ask_info(settings, replica));
+            return self.begin_selection(group);
         }
         if group.failover.epoch != epoch {
             return; // it has begun anew
@@ -251,127 +262,70 @@ impl Sentinel {
         }
     }
 
-    // The best replica
-
-    fn select(&mut self, group: &mut Group) {
-        let since = group.failover.stage_since;
-        let links = &self.links;
-        let is_missing = |replica: &Instance| {
-            let can_answer = links.get(&replica.link).is_some_and(|link| link.is_up());
-            can_answer && replica.down_since.is_none() && replica.info_ms.is_none_or(|info_ms| info_ms < since)
-        };
-        // What they have said before may be older than the last writes. Some answer is better than none.
-        let most_ms = if self.best_replica(group).is_some() { SELECT_MS } else { 5 * self.periods.ping_ms };
-        if group.replicas.values().any(is_missing) && !self.clock.is_due(since + most_ms) {
-            return;
-        }
-        let Some(name) = self.best_replica(group) else {
-            if self.is_primary_orphaned(group) {
-                if group.primary.info_ms >= Some(since) {
-                    return self.restore_primary(group);
-                }
-                if !self.clock.is_due(since + most_ms) {
-                    return;
-                }
-            }
-            self.tell(Level::Warning, "-failover-abort-no-good-slave", group, &group.primary, "");
-            return self.abort(group);
-        };
-        if let Some(replica) = group.replicas.get_mut(&name) {
-            replica.is_promoted = true;
-        }
-        group.failover.promoted = Some(name.clone());
-        group.failover.course.selected_ms = self.clock.now_ms;
-        self.tell(Level::Warning, "+selected-slave", group, &group.replicas[&name], "");
-        self.enter(group, Stage::SendReplicaOfNoOne);
-        self.tell(Level::Notice, "+failover-state-send-slaveof-noone", group, &group.replicas[&name], "");
-    }
-
-    /// The replica to take over: of those that are well, by priority, then by how much they have, then by run ID.
-    pub(super) fn best_replica(&self, group: &Group) -> Option<String> {
-        let now_ms = self.clock.now_ms;
-        let primary_down_ms = group.primary.down_since.map_or(0, |since| now_ms - since);
-        let apart_ms = primary_down_ms + 10 * group.settings.down_after_ms;
-        let info_ms =
-            if group.primary.down_since.is_some() { 5 * self.periods.ping_ms } else { 3 * self.periods.info_ms };
-        let is_good = |replica: &&Instance| {
-            let answers = self
-                .links
-                .get(&replica.link)
-                .is_some_and(|link| link.is_up() && now_ms - link.good_ms <= 5 * self.periods.ping_ms);
-            answers
-                && replica.down_since.is_none()
-                && replica.report.priority != Some(0)
-                && replica.info_ms.is_some_and(|at_ms| now_ms - at_ms <= info_ms)
-                && replica.report.link_down_ms <= apart_ms
-        };
-        let rank = |replica: &&Instance| {
-            let Instance { report, run_id, .. } = *replica;
-            let priority = report.priority.unwrap_or(DEFAULT_PRIORITY);
-            (priority, std::cmp::Reverse(report.offset), run_id.is_none(), run_id.clone())
-        };
-        group.replicas.values().filter(is_good).min_by_key(rank).map(|replica| replica.name.clone())
-    }
-
-    /// Whether the primary has become a replica of a node of the group that is down, and may be promoted by the leader of this election.
-    fn is_primary_orphaned(&self, group: &Group) -> bool {
-        let Group { primary, replicas, failover, .. } = group;
-        // Its link is also down during a full synchronisation with a node that is well.
-        let is_down = |address| {
-            replicas.values().any(|node| node.down_since.is_some() && self.names.same(&node.address, address))
-        };
-        failover.request.is_none()
-            && failover.epoch > group.config_epoch
-            && primary.role == Role::Replica
-            && !primary.report.link_up
-            && primary.report.primary.as_ref().is_some_and(is_down)
-            && primary.report.priority != Some(0)
-            && self.links.get(&primary.link).is_some_and(|link| link.is_up())
+    pub(super) fn begin_selection(&mut self, group: &mut Group) {
+        self.enter(group, Stage::SelectReplica);
+        self.tell(Level::Warning, "+failover-state-select-slave", group, &group.primary, "");
+        group.failover.infos_before = self.infos_asked;
+        let Group { settings, primary, replicas, .. } = group;
+        std::iter::once(primary).chain(replicas.values_mut()).for_each(|node| self.ask_info(settings, node));
     }
 
     // Promotion
 
-    /// No replica can take over, so the primary gets its role back.
-    fn restore_primary(&mut self, group: &mut Group) {
-        if self.send_replica_of(&group.settings, group.primary.link, None) {
-            // A Sentinel that is away may know of a failover to the other node. The later epoch keeps it from undoing this.
-            group.config_epoch = group.failover.epoch;
-            self.unsaved = true;
-            self.tell(Level::Warning, "+convert-to-master", group, &group.primary, "");
-            self.tell_all(group);
-            self.ask_info(&group.settings, &mut group.primary);
-        }
-        self.abort(group);
-    }
-
     fn promote(&mut self, group: &mut Group) {
         let Some(promoted) = group.promoted() else { return self.abort(group) };
-        let (link, timeout_ms) = (promoted.link, group.settings.failover_timeout_ms);
-        let hands_over = group.failover.request.is_some() && self.begin_hand_over(group);
-        if !hands_over && group.failover.request == Some(Request::Coordinated) {
-            return self.do_without_primary(group, "it cannot be reached, or is a replica");
-        }
-        if hands_over || self.send_replica_of(&group.settings, link, None) {
-            if let Some(promoted) = group.promoted() {
-                self.tell(Level::Notice, "+failover-state-wait-promotion", group, promoted, "");
-            }
+        if self.are_redis_sentinels_ready(group) && self.send_replica_of(&group.settings, promoted, None) {
+            self.tell(Level::Notice, "+failover-state-wait-promotion", group, promoted, "");
             self.enter(group, Stage::WaitPromotion);
-            let name = group.failover.promoted.clone().unwrap_or_default();
-            let Group { settings, replicas, .. } = group;
-            if let Some(promoted) = replicas.get_mut(&name) {
-                self.ask_info(settings, promoted);
-            }
-        } else if self.clock.is_due(group.failover.stage_since + timeout_ms) {
-            self.give_up_promotion(group);
+            self.ask_promoted(group);
+        } else {
+            self.await_promotion(group);
+        }
+    }
+
+    /// Whether Redis Sentinels would connect to a new primary before they take it for down.
+    ///
+    /// They keep their rhythm of reconnecting across a change of the primary, and count the wait as silence. They also
+    /// find the old primary down right at an attempt, so a quick promotion would leave them a whole period to wait.
+    fn are_redis_sentinels_ready(&mut self, group: &Group) -> bool {
+        let links = &self.links;
+        let is_redis = |other: &Instance| links.get(&other.link).is_some_and(|link| link.is_up() && !link.is_basalt);
+        let lost_ms = links.get(&group.primary.link).filter(|link| !link.is_up()).and_then(|link| link.silent_since);
+        let Some(lost_ms) = lost_ms else { return true };
+        let passed_ms = self.clock.now_ms - lost_ms;
+        let phase_ms = passed_ms % REDIS_RECONNECT_MS;
+        let wait_ms = (REDIS_READY_MS.start + REDIS_RECONNECT_MS - phase_ms) % REDIS_RECONNECT_MS;
+        group.settings.down_after_ms >= REDIS_SAFE_DOWN_AFTER_MS
+            || !group.sentinels.values().any(is_redis)
+            || passed_ms >= REDIS_PERIODS_IN_STEP * REDIS_RECONNECT_MS
+            || REDIS_READY_MS.contains(&phase_ms)
+            || self.clock.is_due(self.clock.now_ms + wait_ms)
+    }
+
+    pub(super) fn ask_promoted(&mut self, group: &mut Group) {
+        let Group { settings, replicas, failover, .. } = group;
+        if let Some(promoted) = failover.promoted.as_ref().and_then(|name| replicas.get_mut(name)) {
+            self.ask_info(settings, promoted);
         }
     }
 
     /// Whether the replica is a primary shows in its INFO.
     fn await_promotion(&mut self, group: &mut Group) {
-        if self.clock.is_due(group.failover.stage_since + group.settings.failover_timeout_ms) {
-            return self.give_up_promotion(group);
+        let timeout_ms = group.settings.failover_timeout_ms;
+        if let Some(step) = group.failover.hand_over {
+            if self.clock.is_due(group.failover.stage_since + timeout_ms + ABANDONED_MS) {
+                return self.give_up_promotion(group);
+            }
+            return self.tend_hand_over(group, step);
         }
-        self.tend_hand_over(group);
+        let is_lost = |node: &Instance| node.down_since.is_some() || node.restart != Restart::None;
+        if group.promoted().is_none_or(is_lost) {
+            self.give_up_promotion(group);
+            // Another replica can take over at once.
+            group.failover.attempted_ms = None;
+        } else if self.clock.is_due(group.failover.stage_since + timeout_ms) {
+            self.give_up_promotion(group);
+        }
     }
 
     pub(super) fn give_up_promotion(&mut self, group: &mut Group) {
@@ -392,15 +346,17 @@ impl Sentinel {
             return self.crash();
         }
         self.tell(Level::Warning, "+failover-state-reconf-slaves", group, &group.primary, "");
-        if group.failover.hand_over.is_some() {
+        if matches!(group.failover.hand_over, Some(HandOver::Delegated | HandOver::Aborting)) {
             // Its file still calls it a replica.
             self.ask(promoted.link, &[group.settings.word("CONFIG"), "REWRITE"], Asked::Nothing);
         }
         let (from, to) = (group.primary.address.clone(), promoted.address.clone());
         self.reconfigure_clients(group, "leader", &from, &to);
-        self.tell_all(group);
+        // Before any CLIENT KILL: a Redis Sentinel that has just reconnected waits a second before it connects again.
+        self.announce(group);
         // One that stands still hears it when it goes on, before it can take any write.
-        self.send_replica_of(&group.settings, group.primary.link, Some(&to));
+        self.send_replica_of(&group.settings, &group.primary, Some(&to));
+        self.end_pause(group);
     }
 
     // The others follow
@@ -408,6 +364,7 @@ impl Sentinel {
     fn reconfigure(&mut self, group: &mut Group) {
         let Some(promoted) = group.promoted() else { return self.abort(group) };
         let (target, is_down) = (promoted.address.clone(), promoted.down_since.is_some());
+        let (may_be_copied, is_empty) = (self.may_be_copied(promoted), promoted.has_restarted_empty());
         let now_ms = self.clock.now_ms;
         let moves = |replica: &Instance| matches!(replica.moving, Moving::Sent { .. } | Moving::Synchronising);
         let mut moving = group.replicas.values().filter(|replica| moves(replica)).count();
@@ -421,10 +378,10 @@ impl Sentinel {
                 moving -= 1;
                 continue;
             }
-            let link = replica.link;
             if replica.moving == Moving::No
+                && may_be_copied
                 && moving < group.settings.parallel_syncs as usize
-                && self.send_replica_of(&group.settings, link, Some(&target))
+                && self.send_replica_of(&group.settings, &group.replicas[&name], Some(&target))
             {
                 moving += 1;
                 if let Some(replica) = group.replicas.get_mut(&name) {
@@ -440,12 +397,14 @@ impl Sentinel {
             replica.moving == Moving::Done || replica.down_since.is_some() || names.same(&replica.address, &target)
         };
         // If the new primary is down, the next failover follows, but not for ever this one.
-        if !(is_late || !is_down && group.replicas.values().all(is_done)) {
+        if !(is_late || is_empty || !is_down && group.replicas.values().all(is_done)) {
             return;
         }
         if is_late {
             self.tell(Level::Warning, "+failover-end-for-timeout", group, &group.primary, "");
-            self.tell_the_rest(group, &target);
+            if may_be_copied {
+                self.tell_the_rest(group, &target);
+            }
         }
         self.tell(Level::Warning, "+failover-end", group, &group.primary, "");
         self.log_course(group);
@@ -457,7 +416,7 @@ impl Sentinel {
         for name in group.replicas.keys().cloned().collect::<Vec<_>>() {
             let replica = &group.replicas[&name];
             let is_told = replica.is_promoted || replica.moving != Moving::No;
-            if !is_told && self.send_replica_of(&group.settings, replica.link, Some(target)) {
+            if !is_told && self.send_replica_of(&group.settings, replica, Some(target)) {
                 self.tell(Level::Notice, "+slave-reconf-sent-be", group, &group.replicas[&name], "");
             }
         }
@@ -484,15 +443,13 @@ impl Sentinel {
 
     /// Ends a failover that has not promoted anybody.
     pub(super) fn abort(&mut self, group: &mut Group) {
+        self.revert_hand_over(group);
+        group.forget_promotion();
         let failover = &mut group.failover;
         failover.stage = None;
-        failover.hand_over = None;
         if failover.request.take().is_some() && group.vote.as_ref() == Some(&self.identity.id) {
             // Should the primary fail next, the operator's attempt is no reason to wait.
             failover.attempted_ms = None;
-        }
-        if let Some(promoted) = failover.promoted.take().and_then(|name| group.replicas.get_mut(&name)) {
-            promoted.is_promoted = false;
         }
     }
 
@@ -504,22 +461,21 @@ impl Sentinel {
     // Whom nodes follow
 
     /// Makes a node follow `target`, or nobody, write that down, and send its clients away, which then ask who the primary is. Whether it could be told.
-    pub(super) fn send_replica_of(
-        &mut self,
-        settings: &Settings,
-        link: super::LinkId,
-        target: Option<&Address>,
-    ) -> bool {
-        let is_itself =
-            |target: &Address| self.links.get(&link).is_some_and(|link| self.names.same(&link.address, target));
-        if target.is_some_and(is_itself) {
+    pub(super) fn send_replica_of(&mut self, settings: &Settings, node: &Instance, target: Option<&Address>) -> bool {
+        if target.is_some_and(|target| self.names.same(&node.address, target)) {
             return false;
         }
+        let link = node.link;
         let (host, port) = match target {
             Some(target) => (self.names.shown(target), target.port.to_string()),
             None => ("NO".to_owned(), "ONE".to_owned()),
         };
         let client = settings.word("CLIENT");
+        if node.report.is_failing_over {
+            // It refuses any change of role until then. The writes that it holds back must not run in between.
+            self.ask(link, &[client, "KILL", "TYPE", "normal"], Asked::Nothing);
+            self.ask(link, &[settings.word("FAILOVER"), "ABORT"], Asked::Nothing);
+        }
         let commands: [&[&str]; 6] = [
             &[settings.word("MULTI")],
             &[settings.word("SLAVEOF"), &host, &port],
@@ -547,6 +503,8 @@ impl Sentinel {
         );
         self.event(Level::Warning, "+switch-master", Some(&group.settings), message);
         self.replace_primary(group, address);
+        // Its promotion has begun a new history.
+        self.ask_info(&group.settings, &mut group.primary);
         group.failover = Failover { course: std::mem::take(&mut group.failover.course), ..Failover::default() };
         group.agreed_down_since = None;
         group.vote = None;
@@ -606,6 +564,3 @@ impl Sentinel {
         self.scripts.add(words);
     }
 }
-
-/// Of a replica that says nothing of it.
-pub(super) const DEFAULT_PRIORITY: u64 = 100;

@@ -72,6 +72,14 @@ impl Group {
         self.failover.promoted.as_ref().and_then(|name| self.replicas.get(name))
     }
 
+    /// Drops the choice of a replica that has not become the primary.
+    pub fn forget_promotion(&mut self) {
+        self.failover.hand_over = None;
+        if let Some(promoted) = self.failover.promoted.take().and_then(|name| self.replicas.get_mut(&name)) {
+            promoted.is_promoted = false;
+        }
+    }
+
     /// Who is to be used as the primary: in a failover, the promoted replica as soon as it is one.
     pub fn current(&self) -> &Instance {
         self.promoted().filter(|_| self.failover.has_promoted()).unwrap_or(&self.primary)

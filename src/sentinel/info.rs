@@ -1,6 +1,7 @@
 //! What a node says of itself in INFO, as far as Sentinel acts on it.
 
 use super::address::{Address, is_host};
+use super::history::History;
 use super::news::MAX_REPLICAS;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,14 +32,31 @@ pub struct Report {
     /// For how long the link to the primary has been down.
     pub link_down_ms: u64,
     pub priority: Option<u64>,
+    /// `slave_repl_offset`.
     pub offset: u64,
+    /// `master_repl_offset`.
+    pub stream_offset: u64,
+    pub history: History,
     pub announced: bool,
+    pub is_loading: bool,
+    /// A full sync is under way.
+    pub is_syncing: bool,
+    /// The replica keeps its data instead of copying a primary that has restarted empty.
+    pub refuses_sync: bool,
+    /// The node's own FAILOVER command is under way.
+    pub is_failing_over: bool,
+    /// `None` if the report has no keyspace section.
+    pub has_keys: Option<bool>,
+    /// The process has loaded no keys from its files. Clients may have written some since.
+    pub started_empty: bool,
 }
 
 impl Report {
     pub fn parse(text: &str) -> Report {
         let mut report = Report { announced: true, ..Report::default() };
         let (mut host, mut port) = (None, 0);
+        let (mut parent, mut branch) = (None, None);
+        let (mut has_keys, mut loaded_none, mut has_log) = (false, false, false);
         for (name, value) in text.lines().filter_map(|line| line.trim_end().split_once(':')) {
             match name {
                 "run_id" if value.len() >= 40 => report.run_id = value.get(..40).map(str::to_owned),
@@ -57,12 +75,28 @@ impl Report {
                 }
                 "slave_priority" => report.priority = value.parse().ok(),
                 "slave_repl_offset" => report.offset = value.parse().unwrap_or(0),
+                "master_repl_offset" => report.stream_offset = value.parse().unwrap_or(0),
+                "master_replid" => report.history.id = value.to_owned(),
+                "master_replid2" => parent = Some(value.to_owned()),
+                // The first offset after the branch; -1 without one.
+                "second_repl_offset" => branch = value.parse::<u64>().ok().map(|first| first.saturating_sub(1)),
+                "loading" | "async_loading" => report.is_loading |= value == "1",
+                "master_sync_in_progress" => report.is_syncing = value == "1",
+                "master_sync_refused" => report.refuses_sync = value == "empty-primary",
+                "master_failover_state" => report.is_failing_over = value != "no-failover",
+                "rdb_last_load_keys_loaded" => loaded_none = value == "0",
+                "aof_enabled" => has_log = value == "1",
+                _ if name.starts_with("db") && value.starts_with("keys=") => has_keys = true,
                 "replica_announced" => report.announced = value != "0",
                 _ if report.replicas.len() < MAX_REPLICAS => report.replicas.extend(replica(name, value)),
                 _ => {}
             }
         }
         report.primary = host.map(|host| Address::new(host, port));
+        report.history.parent = parent.zip(branch);
+        report.history.offset = if report.role == Some(Role::Replica) { report.offset } else { report.stream_offset };
+        report.has_keys = text.contains("# Keyspace").then_some(has_keys);
+        report.started_empty = report.has_keys == Some(false) || loaded_none && !has_log;
         report
     }
 }

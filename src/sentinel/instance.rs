@@ -1,8 +1,10 @@
 //! One node or Sentinel, as this Sentinel sees it.
 
 use super::address::Address;
+use super::history::History;
 use super::info::{Report, Role};
 use super::link::LinkId;
+use super::restart::Restart;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -65,6 +67,13 @@ pub struct Instance {
     pub info_ms: Option<u64>,
     pub info: String,
     pub report: Report,
+    /// The number of the INFO command that `report` answers.
+    pub report_number: u64,
+    /// The last known `replica-priority`. INFO shows it only while the node is a replica.
+    pub priority: Option<u64>,
+    /// The last reported history. After an empty restart it is that of the lost data.
+    pub history: Option<History>,
+    pub restart: Restart,
     pub role: Role,
     pub role_since: u64,
     /// Since when it has followed whom it follows.
@@ -97,6 +106,10 @@ impl Instance {
             info_ms: None,
             info: String::new(),
             report: Report::default(),
+            report_number: 0,
+            priority: None,
+            history: None,
+            restart: Restart::None,
             role: if kind == Kind::Replica { Role::Replica } else { Role::Primary },
             role_since: now_ms,
             follows_since: now_ms,

@@ -35,16 +35,23 @@ pub enum Asked {
     /// Whether it worked is seen by its effect.
     Nothing,
     Ping,
-    Info,
-    Hello,
+    Info {
+        number: u64,
+    },
+    /// CONFIG GET of `replica-priority`.
+    Priority,
+    Hello {
+        sent_ms: u64,
+    },
     /// IS-MASTER-DOWN-BY-ADDR.
     Opinion {
         group: String,
         sentinel: String,
     },
-    /// FAILOVER.
+    /// A step of a planned failover.
     HandOver {
         group: String,
+        epoch: u64,
         step: HandOver,
     },
 }
@@ -103,6 +110,12 @@ pub struct Link {
     pub seems_down: bool,
     /// A script that kept the node busy was told to end.
     pub killed_script: bool,
+    /// The last answer to a ping was BUSY.
+    pub is_busy: bool,
+    /// When a hello message was last held up by a node that pauses writes.
+    pub hello_held_ms: Option<u64>,
+    /// The other Sentinel is known to be Basalt's.
+    pub is_basalt: bool,
 }
 
 impl Link {
@@ -130,6 +143,9 @@ impl Link {
             collisions: 0,
             seems_down: false,
             killed_script: false,
+            is_busy: false,
+            hello_held_ms: None,
+            is_basalt: false,
         }
     }
 
@@ -143,6 +159,14 @@ impl Link {
     /// Whether commands can be sent.
     pub fn is_up(&self) -> bool {
         matches!(self.commands, State::Up { .. })
+    }
+
+    /// When the connection for commands was made.
+    pub fn up_since(&self) -> Option<u64> {
+        match self.commands {
+            State::Up { since_ms } => Some(since_ms),
+            State::Down | State::Connecting { .. } => None,
+        }
     }
 
     /// Whether one of its connections is missing.

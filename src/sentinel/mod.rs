@@ -18,13 +18,16 @@ pub mod driver;
 mod failover;
 mod group;
 pub mod hello;
+mod history;
 mod info;
 mod instance;
 pub mod link;
 mod news;
 mod periods;
 mod planned;
+mod restart;
 pub mod scripts;
+mod selection;
 mod set;
 #[cfg(test)]
 mod simulator;
@@ -194,6 +197,8 @@ pub struct Sentinel {
     groups: BTreeMap<String, Box<Group>>,
     links: BTreeMap<LinkId, Link>,
     next_link: LinkId,
+    /// How many INFO commands were sent. Their numbers show whether a report is later than a step of a failover.
+    infos_asked: u64,
     clock: Clock,
     /// Since when time has gone in jumps, so that nothing can be said of who is silent.
     tilt_since: Option<u64>,
@@ -223,6 +228,7 @@ impl Sentinel {
             groups: BTreeMap::new(),
             links: BTreeMap::new(),
             next_link: 0,
+            infos_asked: 0,
             clock: Clock { now_ms, wake_ms: now_ms },
             tilt_since: None,
             tilts: 0,

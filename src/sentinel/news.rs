@@ -1,6 +1,7 @@
 //! What nodes and other Sentinels tell: answers to pings, INFO, and hello messages.
 
 use super::address::Address;
+use super::failover::Stage;
 use super::group::Group;
 use super::hello::{CHANNEL, Hello};
 use super::info::{Report, Role};
@@ -43,27 +44,28 @@ impl Sentinel {
         let Some(asked) = link.asked.pop_front() else { return News::None };
         let (owner, seemed_down) = (link.owner.clone(), link.seems_down);
         match asked {
-            Asked::Nothing | Asked::Hello => return News::None,
+            Asked::Nothing | Asked::Hello { .. } => return News::None,
             Asked::Ping => {
                 self.on_pong(id, &owner, reply);
                 if !seemed_down {
                     return News::None;
                 }
             }
-            Asked::Info => {
+            Asked::Info { number } => {
                 if let Reply::Bulk(text) = reply {
-                    self.on_info(&owner, &String::from_utf8_lossy(text));
+                    self.on_info(id, &owner, number, &String::from_utf8_lossy(text));
                 }
             }
+            Asked::Priority => self.on_priority(&owner, reply),
             Asked::Opinion { group, sentinel } => {
                 self.with_group(&group, |machine, group| machine.on_opinion(group, &sentinel, reply));
             }
-            Asked::HandOver { group, step } => {
-                let error = match reply {
-                    Reply::Error(error) => Some(error.as_str()),
-                    _ => None,
-                };
-                self.with_group(&group, |machine, group| machine.on_hand_over(group, step, error));
+            Asked::HandOver { group, epoch, step } => {
+                self.with_group(&group, |machine, group| {
+                    if group.failover.epoch == epoch {
+                        machine.on_hand_over(group, step, reply);
+                    }
+                });
             }
         }
         News::Some
@@ -76,6 +78,7 @@ impl Sentinel {
         let Some(link) = self.links.get_mut(&id) else { return };
         let (Reply::Simple(text) | Reply::Error(text)) = reply else { return };
         link.answered_ms = now_ms;
+        link.is_busy = text.starts_with("BUSY");
         let answers_well = text.starts_with("PONG");
         if answers_well || text.starts_with("LOADING") || text.starts_with("MASTERDOWN") {
             link.good_ms = now_ms;
@@ -89,7 +92,8 @@ impl Sentinel {
         if text.starts_with("BUSY") && !link_mut(self, id).killed_script {
             self.with_group(group, |machine, group| {
                 let is_down = group.instances().any(|instance| instance.link == id && instance.down_since.is_some());
-                if is_down && machine.ask(id, &[group.settings.word("SCRIPT"), "KILL"], Asked::Nothing) {
+                let command = if text.contains("FUNCTION KILL") { "FUNCTION" } else { "SCRIPT" };
+                if is_down && machine.ask(id, &[group.settings.word(command), "KILL"], Asked::Nothing) {
                     link_mut(machine, id).killed_script = true;
                 }
             });
@@ -98,11 +102,11 @@ impl Sentinel {
 
     // INFO
 
-    fn on_info(&mut self, owner: &Owner, text: &str) {
+    fn on_info(&mut self, id: LinkId, owner: &Owner, number: u64, text: &str) {
         match owner {
             Owner::Primary { group } => {
                 self.with_group(group, |machine, group| {
-                    let before = machine.take_info(group, None, text);
+                    let before = machine.take_info(group, None, number, text);
                     machine.find_replicas(group);
                     machine.note_role(group, None, before);
                 });
@@ -110,18 +114,26 @@ impl Sentinel {
             Owner::Replica { group, name } => {
                 self.with_group(group, |machine, group| {
                     if group.replicas.contains_key(name) {
-                        let before = machine.take_info(group, Some(name), text);
+                        let before = machine.take_info(group, Some(name), number, text);
                         machine.note_role(group, Some(name), before);
+                        machine.note_refused_sync(group, name);
                         machine.judge_replica(group, name);
                     }
                 });
             }
-            Owner::Sentinel { .. } => {}
+            Owner::Sentinel { .. } => link_mut(self, id).is_basalt = text.contains("\nbasalt_version:"),
+        }
+    }
+
+    fn on_priority(&mut self, owner: &Owner, reply: &Reply) {
+        let (Owner::Replica { group, name }, Reply::Array(parts)) = (owner, reply) else { return };
+        if let Some(node) = self.groups.get_mut(group).and_then(|group| group.replicas.get_mut(name)) {
+            node.priority = parts.get(1).and_then(|value| value.text()?.parse().ok()).or(node.priority);
         }
     }
 
     /// Takes over what a node says. Which role it has had before, if that is another one.
-    fn take_info(&mut self, group: &mut Group, name: Option<&str>, text: &str) -> Option<Role> {
+    fn take_info(&mut self, group: &mut Group, name: Option<&str>, number: u64, text: &str) -> Option<Role> {
         let now_ms = self.clock.now_ms;
         let reboot_matters = group.settings.reboot_down_after_ms > 0;
         let report = Report::parse(text);
@@ -146,8 +158,15 @@ impl Sentinel {
         }
         node.info = text.to_owned();
         node.info_ms = Some(now_ms);
+        node.priority = report.priority.or(node.priority);
         node.report = report;
+        node.report_number = number;
+        node.track_history(is_rebooted, now_ms);
         if is_rebooted {
+            if name.is_none() {
+                // They may be about to copy a primary that has lost its data.
+                group.replicas.values_mut().for_each(|replica| replica.info_asked_ms = None);
+            }
             self.tell(Level::Notice, "+reboot", group, node_of(group, name), "");
         }
         (before != role).then_some(before)
@@ -237,7 +256,10 @@ impl Sentinel {
         let replica = &group.replicas[name];
         match replica.role {
             Role::Primary if replica.is_promoted => {
-                if group.failover.stage == Some(super::failover::Stage::WaitPromotion) {
+                // A hand-over has stricter conditions.
+                let is_awaited =
+                    group.failover.stage == Some(Stage::WaitPromotion) && group.failover.hand_over.is_none();
+                if is_awaited && !replica.has_restarted_empty() {
                     self.promoted(group);
                 }
             }
@@ -285,13 +307,15 @@ impl Sentinel {
         let is_sane = primary.role == Role::Primary
             && primary.down_since.is_none()
             // One that has just ended does not count as down yet, and others may have replaced it already.
-            && self.links.get(&primary.link).is_some_and(|link| link.is_up())
+            && self.may_be_copied(primary)
+            && !self.may_have_only_copy(group, &group.replicas[name])
+            && !primary.report.is_failing_over
             && group.agreed_down_since.is_none()
             && group.failover.stage.is_none()
             && is_recent;
         is_sane
             && self.is_turn(group, name)
-            && self.send_replica_of(&group.settings, group.replicas[name].link, Some(&group.primary.address))
+            && self.send_replica_of(&group.settings, &group.replicas[name], Some(&group.primary.address))
     }
 
     /// All Sentinels see at about the same time that a node is wrong, but each that puts it right sends its clients away. So they take turns, by their IDs,

@@ -1,38 +1,68 @@
-//! A failover that the operator has asked for: the primary holds writes back until the replica has them all, and hands over (its command FAILOVER).
+//! A failover that the operator has asked for. The primary stops taking writes before the replica is promoted.
+//!
+//! Normally the primary hands over by itself, with its command FAILOVER. If it lacks or refuses that, the leader takes
+//! the same steps from outside: it pauses writes until the replica has caught up, fences the primary, compares the
+//! final offsets, and promotes the replica. To fence a primary is to make it a replica of itself. It then refuses
+//! writes for as long as it takes, and cannot copy a node that has less data.
 //!
 //! Invariants
-//! - no replica is promoted past a primary that answers and has accepted the hand-over: if the replica does not catch up, the failover is called off
+//! - unless the failover is forced, no replica is promoted past a healthy primary without all of its writes
+//! - that depends on no timeout: the pause only makes it likely that the comparison succeeds
 //! - a coordinated failover has the votes of a majority and goes through the primary, or does not happen
+//! - every step ends by the nodes' reports or by a deadline, even if a reply is lost
+//! - if the leader dies, a pause and a waiting FAILOVER expire; a primary left as a replica is found down after
+//!   [`ABANDONED_MS`], and the next leader completes or reverts the hand-over
 
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::failover::Stage;
 use super::group::Group;
+use super::history::History;
 use super::info::Role;
+use super::instance::Instance;
 use super::link::Asked;
 use super::vote::Count;
 use super::{Level, Sentinel};
+use crate::resp::reply::Reply;
 
-/// How long a forced failover waits for votes.
-const FORCED_MS: u64 = 500;
+/// How long a failover that needs no votes waits for them.
+const VOTES_WAIT_MS: u64 = 500;
 /// The distance between epochs that Sentinels take without votes.
 const EPOCHS_APART: u64 = 1000;
+/// How long the leader waits for the reports of all replicas. An old report can only lead to a slower hand-over.
+const REPORT_WAIT_MS: u64 = 500;
 /// How long writes are held back for a replica that is behind.
-const MAX_HAND_OVER_MS: u64 = 10_000;
+pub(super) const MAX_HAND_OVER_MS: u64 = 10_000;
+/// How long the primary may be a replica before the other node has taken over.
+const TAKEOVER_MS: u64 = 3000;
+/// After this time as a replica within its group, a primary has been abandoned by the leader of its hand-over.
+pub(super) const ABANDONED_MS: u64 = TAKEOVER_MS + 2000;
+/// How long a primary that cannot pause writes alone (Redis before 6.2) pauses all clients to flush its stream.
+const FULL_PAUSE_MS: u64 = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// `SENTINEL FAILOVER name`: also without votes, and without a primary that is down or refuses.
-    Forced,
+    /// `SENTINEL FAILOVER name`: also without votes, and without a primary that is down.
+    Planned,
     /// `SENTINEL FAILOVER name COORDINATED`.
     Coordinated,
+    /// `SENTINEL FAILOVER name FORCE`: at once, with whatever the replica has.
+    Forced,
 }
 
-/// What the primary was told last.
+/// The last step that the leader has taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandOver {
-    Begin,
-    Abort,
+    /// FAILOVER TO was sent.
+    Delegated,
+    /// FAILOVER ABORT was sent.
+    Aborting,
+    /// CLIENT PAUSE was sent.
+    Paused,
+    /// The primary was told to follow itself.
+    Fenced,
+    /// The replica has every write, and was told to be a primary.
+    Promoting,
 }
 
 fn hand_over_ms(group: &Group) -> u64 {
@@ -40,9 +70,9 @@ fn hand_over_ms(group: &Group) -> u64 {
 }
 
 impl Sentinel {
-    /// A forced failover does not depend on votes, but gets them where it can: so its epoch is nobody else's.
+    /// A planned failover does not depend on votes, but gets them where it can, so that its epoch is unique.
     pub(super) fn goes_on_alone(&mut self, group: &mut Group, count: &Count) -> bool {
-        let is_over = count.open == 0 || self.clock.is_due(group.failover.stage_since + FORCED_MS);
+        let is_over = count.open == 0 || self.clock.is_due(group.failover.stage_since + VOTES_WAIT_MS);
         if !is_over {
             return false;
         }
@@ -65,63 +95,204 @@ impl Sentinel {
         true
     }
 
-    /// Tells a primary that is well to hand over to the chosen replica. Whether it was told.
-    pub(super) fn begin_hand_over(&mut self, group: &mut Group) -> bool {
-        let is_well = group.primary.down_since.is_none() && group.primary.role == Role::Primary;
-        let Some(replica) = group.promoted().filter(|_| is_well) else { return false };
+    /// Whether the primary's process is gone, or it is down and no Sentinel within reach disagrees.
+    pub(super) fn is_primary_lost(&self, group: &Group) -> bool {
+        let link = |instance: &Instance| self.links.get(&instance.link);
+        let is_gone = link(&group.primary).is_some_and(|link| link.refused_since.is_some());
+        let disagrees = |sentinel: &Instance| {
+            let is_reachable = sentinel.down_since.is_none() && link(sentinel).is_some_and(|link| link.is_up());
+            is_reachable && !sentinel.opinion.is_down
+        };
+        let is_down = group.primary.down_since.is_some() && !group.sentinels.values().any(disagrees);
+        is_gone || is_down || group.agreed_down_since.is_some()
+    }
+
+    pub(super) fn is_fenced(&self, node: &Instance) -> bool {
+        node.report.primary.as_ref().is_some_and(|of| self.names.same(of, &node.address))
+    }
+
+    /// Waits for a primary that can hand over, and a replica that is connected to it.
+    pub(super) fn select_for_hand_over(&mut self, group: &mut Group) {
+        let since = group.failover.stage_since;
+        if self.is_primary_lost(group) {
+            return self.call_off(group, "the primary is down");
+        }
+        if !self.has_reported(group, &group.primary) {
+            if self.clock.is_due(since + group.settings.failover_timeout_ms) {
+                self.call_off(group, "the primary does not answer");
+            }
+            return;
+        }
+        if let Some(obstacle) = obstacle(&group.primary) {
+            return self.call_off(group, obstacle);
+        }
+        let is_awaited = group.replicas.values().any(|node| self.is_report_awaited(group, node));
+        if is_awaited && !self.clock.is_due(since + REPORT_WAIT_MS) {
+            return;
+        }
+        if let Some(name) = self.best_connected_replica(group) {
+            self.choose(group, name);
+            self.begin_hand_over(group);
+        } else if self.clock.is_due(since + hand_over_ms(group)) {
+            self.abort_without_replica(group);
+        }
+    }
+
+    fn begin_hand_over(&mut self, group: &mut Group) {
+        let Some(replica) = group.promoted() else { return };
         // The primary compares texts: it knows a replica by a name or by an address, not by both.
         let listed = group.primary.report.replicas.iter().find(|listed| self.names.same(listed, &replica.address));
         let host = listed.map_or_else(|| self.names.shown(&replica.address), |listed| listed.host.clone());
         // Its own timeout is for the case that this Sentinel is gone by then.
         let (port, timeout) = (replica.address.port.to_string(), (2 * hand_over_ms(group)).to_string());
-        self.tell_primary(group, HandOver::Begin, &["TO", &host, &port, "TIMEOUT", &timeout])
+        self.tell(Level::Notice, "+failover-state-wait-promotion", group, replica, "");
+        self.enter(group, Stage::WaitPromotion);
+        self.take_step(group, HandOver::Delegated, "FAILOVER", &["TO", &host, &port, "TIMEOUT", &timeout]);
     }
 
-    fn tell_primary(&mut self, group: &mut Group, step: HandOver, arguments: &[&str]) -> bool {
-        let words = [&[group.settings.word("FAILOVER")], arguments].concat();
-        let is_sent = self.ask(group.primary.link, &words, Asked::HandOver { group: group.name.clone(), step });
-        if is_sent {
-            group.failover.hand_over = Some(step);
-        }
-        is_sent
+    /// Sends a command to the primary, and asks both nodes for the reports that show its effect.
+    fn take_step(&mut self, group: &mut Group, step: HandOver, command: &str, arguments: &[&str]) {
+        let words = [&[group.settings.word(command)], arguments].concat();
+        let asked = Asked::HandOver { group: group.name.clone(), epoch: group.failover.epoch, step };
+        self.ask(group.primary.link, &words, asked);
+        group.failover.hand_over = Some(step);
+        group.failover.infos_before = self.infos_asked;
+        self.ask_info(&group.settings, &mut group.primary);
+        self.ask_promoted(group);
     }
 
-    /// Ends a hand-over whose primary is down, or whose replica is down or too slow.
-    pub(super) fn tend_hand_over(&mut self, group: &mut Group) {
-        let Some(step) = group.failover.hand_over else { return };
-        if group.primary.down_since.is_some() {
-            return self.do_without_primary(group, "it is down");
-        }
-        let is_down = group.promoted().is_some_and(|replica| replica.down_since.is_some());
-        if step == HandOver::Begin && (is_down || self.clock.is_due(group.failover.stage_since + hand_over_ms(group))) {
-            self.tell_primary(group, HandOver::Abort, &["ABORT"]);
-        }
-    }
-
-    /// The primary has answered.
-    pub(super) fn on_hand_over(&mut self, group: &mut Group, step: HandOver, error: Option<&str>) {
-        if !group.failover.is_handing_over() {
+    /// The primary has answered the command of `step`.
+    pub(super) fn on_hand_over(&mut self, group: &mut Group, step: HandOver, reply: &Reply) {
+        if !group.failover.is_handing_over() || group.failover.hand_over != Some(step) {
             return;
         }
-        match (step, error) {
-            (HandOver::Begin, Some(error)) => self.do_without_primary(group, error),
-            (HandOver::Abort, None) => self.give_up_promotion(group),
-            // It is under way, or was complete before it could be called off: the replica's INFO will tell.
-            (HandOver::Begin, None) | (HandOver::Abort, Some(_)) => {}
+        match (step, reply) {
+            (HandOver::Delegated, Reply::Error(error)) if error.contains("already in progress") => {
+                self.call_off(group, error);
+            }
+            (HandOver::Delegated, Reply::Error(error)) => {
+                info!("The primary of {} does not hand over by itself ({error}): pausing its writes", group.name);
+                let pause_ms = (hand_over_ms(group) + TAKEOVER_MS).to_string();
+                self.take_step(group, HandOver::Paused, "CLIENT", &["PAUSE", &pause_ms, "WRITE"]);
+            }
+            (HandOver::Paused, Reply::Error(error)) => {
+                info!("The primary of {} does not pause writes ({error}): making it read-only", group.name);
+                // Old versions drop their replicas with the unsent stream when they are fenced. After the pause they
+                // serve the oldest connection first, which is then this one.
+                let (link, client) = (group.primary.link, group.settings.word("CLIENT"));
+                self.ask(link, &[client, "KILL", "TYPE", "normal"], Asked::Nothing);
+                self.ask(link, &[client, "PAUSE", &FULL_PAUSE_MS.to_string()], Asked::Nothing);
+                self.fence(group);
+            }
+            (HandOver::Fenced, Reply::Error(error)) => {
+                group.failover.hand_over = Some(HandOver::Paused);
+                self.call_off(group, error);
+            }
+            (HandOver::Fenced, Reply::Simple(text)) if text.contains("Already connected") => {
+                // The fence is not this leader's to lift.
+                group.failover.hand_over = None;
+                self.call_off(group, "another Sentinel is handing over");
+            }
+            (HandOver::Aborting, Reply::Simple(_)) => self.give_up_promotion(group),
+            // The reports will show the outcome.
+            _ => {}
         }
     }
 
-    /// The primary does not hand over: the replica is promoted with what it has, unless the failover is to be coordinated.
-    pub(super) fn do_without_primary(&mut self, group: &mut Group, reason: &str) {
-        warn!("The primary of {} does not hand over by itself: {reason}", group.name);
-        if group.failover.request == Some(Request::Coordinated) {
-            self.tell(Level::Warning, "-failover-abort-no-hand-over", group, &group.primary, "");
-            return self.abort(group);
+    /// Takes the next step if the reports allow it, or ends a hand-over that cannot succeed.
+    pub(super) fn tend_hand_over(&mut self, group: &mut Group, step: HandOver) {
+        let (Some(replica), primary) = (group.promoted(), &group.primary) else { return self.abort(group) };
+        if self.is_primary_lost(group) {
+            // Another replica may have more by now.
+            group.forget_promotion();
+            return self.begin_selection(group);
         }
-        debug_assert_eq!(group.failover.stage, Some(Stage::WaitPromotion));
-        group.failover.hand_over = None;
-        if let Some(link) = group.promoted().map(|promoted| promoted.link) {
-            self.send_replica_of(&group.settings, link, None);
+        let is_read_only = primary.role == Role::Replica;
+        let limit_ms = hand_over_ms(group) + if is_read_only { TAKEOVER_MS } else { 0 };
+        let is_hopeless = replica.down_since.is_some()
+            || self.clock.is_due(group.failover.stage_since + limit_ms)
+            || is_read_only && self.clock.is_due(primary.role_since + TAKEOVER_MS);
+        let has_reported = self.has_reported(group, primary);
+        let are_current = has_reported && self.has_reported(group, replica);
+        let final_history = History { offset: primary.report.stream_offset, ..primary.report.history.clone() };
+        let has_all = are_current && replica.report.history.contains(&final_history) && !replica.report.is_loading;
+        let has_taken_over = are_current && replica.role == Role::Primary;
+        match step {
+            HandOver::Delegated | HandOver::Aborting => {
+                let report = &primary.report;
+                let is_over = has_reported && !report.is_failing_over;
+                let follows = is_over && is_read_only && (report.link_up || report.is_syncing);
+                if has_taken_over && (follows || primary.has_restarted_empty()) {
+                    self.promoted(group);
+                } else if is_over && (!is_read_only || is_hopeless && step == HandOver::Aborting) {
+                    self.give_up_promotion(group);
+                } else if is_hopeless && (step == HandOver::Delegated || has_reported) {
+                    self.take_step(group, HandOver::Aborting, "FAILOVER", &["ABORT"]);
+                }
+            }
+            HandOver::Paused => match obstacle(primary).filter(|_| has_reported) {
+                Some(obstacle) => self.call_off(group, obstacle),
+                None if has_all => self.fence(group),
+                None if is_hopeless => self.give_up_promotion(group),
+                None => {}
+            },
+            HandOver::Fenced | HandOver::Promoting if has_reported && !self.is_fenced(primary) => {
+                group.failover.hand_over = Some(HandOver::Paused);
+                self.call_off(group, "the primary was reconfigured meanwhile");
+            }
+            HandOver::Fenced if has_all && !is_hopeless => {
+                self.send_replica_of(&group.settings, replica, None);
+                group.failover.hand_over = Some(HandOver::Promoting);
+                self.ask_promoted(group);
+            }
+            HandOver::Promoting if has_all && has_taken_over => self.promoted(group),
+            HandOver::Fenced | HandOver::Promoting if is_hopeless => self.give_up_promotion(group),
+            HandOver::Fenced | HandOver::Promoting => {}
         }
+    }
+
+    /// Without CONFIG REWRITE: a primary that restarts now must not come back as its own replica.
+    fn fence(&mut self, group: &mut Group) {
+        let address = &group.primary.address;
+        let (host, port) = (self.names.shown(address), address.port.to_string());
+        self.take_step(group, HandOver::Fenced, "SLAVEOF", &[&host, &port]);
+    }
+
+    fn call_off(&mut self, group: &mut Group, reason: &str) {
+        warn!(
+            "The failover of {0} is called off: {reason}. SENTINEL FAILOVER {0} FORCE promotes a replica even if \
+             writes are lost.",
+            group.name
+        );
+        self.tell(Level::Warning, "-failover-abort-no-hand-over", group, &group.primary, "");
+        self.abort(group);
+    }
+
+    /// Lets the primary take writes again after a hand-over that has failed.
+    pub(super) fn revert_hand_over(&mut self, group: &mut Group) {
+        if matches!(group.failover.hand_over, Some(HandOver::Fenced | HandOver::Promoting)) {
+            self.ask(group.primary.link, &[group.settings.word("SLAVEOF"), "NO", "ONE"], Asked::Nothing);
+        }
+        self.end_pause(group);
+        if group.failover.hand_over.is_some() {
+            self.ask_info(&group.settings, &mut group.primary);
+        }
+    }
+
+    pub(super) fn end_pause(&mut self, group: &Group) {
+        if matches!(group.failover.hand_over, Some(HandOver::Paused | HandOver::Fenced | HandOver::Promoting)) {
+            self.ask(group.primary.link, &[group.settings.word("CLIENT"), "UNPAUSE"], Asked::Nothing);
+        }
+    }
+}
+
+/// Why a primary cannot begin a hand-over.
+fn obstacle(primary: &Instance) -> Option<&'static str> {
+    if primary.report.is_failing_over {
+        Some("the primary is in another hand-over")
+    } else if primary.role == Role::Replica {
+        Some("the primary has become a replica")
+    } else {
+        primary.report.is_loading.then_some("the primary is loading its data")
     }
 }

@@ -9,6 +9,8 @@ use super::hello::{CHANNEL, Hello};
 use super::info::Role;
 use super::instance::{Instance, Kind, Moving};
 use super::link::{Asked, Line, LinkId, Owner, State};
+use super::planned::{ABANDONED_MS, MAX_HAND_OVER_MS};
+use super::restart::Restart;
 use super::{Action, Address, Level, Sentinel, send};
 
 /// The first pause after a connection could not be made; each failure doubles it.
@@ -24,21 +26,39 @@ const PINGS: u64 = 8;
 const MOVING_INFO_MS: u64 = 100;
 /// And one whose primary is down, or that has no link to it, or follows somebody else.
 const CLOSE_INFO_MS: u64 = 1000;
+/// How long all nodes are watched that closely after a vote, which may be for a hand-over.
+const AFTER_VOTE_MS: u64 = 3 * MAX_HAND_OVER_MS;
+/// How long a primary that has held up a hello message gets no other.
+const HELLO_PAUSE_MS: u64 = 5000;
 
 impl Sentinel {
     pub(super) fn tend_group(&mut self, group: &mut Group) {
-        let urgent = group.agreed_down_since.is_some() || group.failover.stage.is_some();
+        let primary = &group.primary;
+        let urgent = group.agreed_down_since.is_some()
+            || group.failover.stage.is_some()
+            || group.failover.attempted_ms.is_some_and(|at_ms| self.clock.now_ms < at_ms + AFTER_VOTE_MS)
+            || primary.role == Role::Replica
+            || primary.report.is_failing_over
+            || primary.restart != Restart::None;
         let current = group.current().address.clone();
         let is_handing_over = group.failover.is_handing_over();
         let mut listeners = Vec::new();
         let Group { settings, primary, replicas, sentinels, .. } = &mut *group;
         for instance in std::iter::once(primary).chain(replicas.values_mut()).chain(sentinels.values_mut()) {
+            let is_primary = instance.kind == Kind::Primary;
+            let holds_writes = is_primary
+                && (self.holds_hellos(settings, instance.link) || is_handing_over || instance.report.is_failing_over);
             self.connect(settings, instance);
             if !self.links.get(&instance.link).is_some_and(|link| link.has_room()) {
                 continue;
             }
-            self.ask_regularly(settings, instance, urgent, &current);
-            if is_handing_over && instance.kind == Kind::Primary {
+            let info_ms = if is_primary && is_handing_over {
+                MOVING_INFO_MS
+            } else {
+                self.info_period(instance, urgent, &current)
+            };
+            self.ask_regularly(settings, instance, info_ms);
+            if holds_writes {
                 // PUBLISH would wait with the writes, and the pings behind it: the primary would seem down.
                 continue;
             }
@@ -54,6 +74,7 @@ impl Sentinel {
         if self.tilt_since.is_some() {
             return;
         }
+        self.tend_restart(group);
         self.find_down(group);
         self.find_agreed_down(group);
         self.tend_failover(group);
@@ -88,6 +109,24 @@ impl Sentinel {
                 self.actions.push(Action::Connect { link: instance.link, line: *line, address });
             }
         }
+    }
+
+    /// Whether the node has lately held up a hello message, as it does with every PUBLISH while it pauses writes.
+    ///
+    /// Pings wait behind that message, so the connection is replaced. A node that is really silent does not answer on
+    /// the new one either.
+    fn holds_hellos(&mut self, settings: &Settings, id: LinkId) -> bool {
+        let now_ms = self.clock.now_ms;
+        let Some(link) = self.links.get_mut(&id) else { return false };
+        let patience_ms = (settings.down_after_ms / 4).min(self.periods.ping_ms) + 2 * link.round_trip_ms;
+        if let Some(Asked::Hello { sent_ms }) = link.asked.front()
+            && self.clock.is_due(sent_ms + patience_ms)
+        {
+            link.hello_held_ms = Some(now_ms);
+            self.close(id, Line::Commands);
+            return true;
+        }
+        link.hello_held_ms.is_some_and(|at_ms| now_ms < at_ms + HELLO_PAUSE_MS)
     }
 
     /// Containers inherit each other's addresses: a name's last address is void once another name leads there.
@@ -159,6 +198,9 @@ impl Sentinel {
         if line == Line::Commands {
             let word = self.settings_of(&owner).map_or("PING", |settings| settings.word("PING")).to_owned();
             self.ping(id, &word);
+            if matches!(owner, Owner::Sentinel { .. }) {
+                self.ask(id, &["INFO", "server"], Asked::Info { number: 0 });
+            }
         }
     }
 
@@ -235,7 +277,7 @@ impl Sentinel {
         }
     }
 
-    fn ask_regularly(&mut self, settings: &Settings, instance: &mut Instance, urgent: bool, current: &Address) {
+    fn ask_regularly(&mut self, settings: &Settings, instance: &mut Instance, info_ms: u64) {
         let Some(link) = self.links.get(&instance.link) else { return };
         let most_ms = settings.down_after_ms.min(self.periods.ping_ms);
         let ping_ms = match instance.kind {
@@ -243,16 +285,12 @@ impl Sentinel {
             Kind::Replica | Kind::Sentinel => most_ms,
         };
         let pinged_ms = link.pinged_ms.unwrap_or(0);
-        let connected_ms = match link.commands {
-            State::Up { since_ms } => since_ms,
-            State::Down | State::Connecting { .. } => 0,
-        };
+        let connected_ms = link.up_since().unwrap_or(0);
         if self.clock.comes_round(pinged_ms, ping_ms) {
             self.ping(instance.link, settings.word("PING"));
         }
         if instance.kind != Kind::Sentinel {
-            let info_ms = self.info_period(instance, urgent, current);
-            let last_ms = instance.info_asked_ms.max(instance.info_ms);
+            let last_ms = instance.info_asked_ms.map(|asked_ms| asked_ms.max(instance.info_ms.unwrap_or(0)));
             let is_old = |last_ms: u64| {
                 // Who was away may have come back as another.
                 last_ms < connected_ms
@@ -270,7 +308,7 @@ impl Sentinel {
         let moves = instance.is_promoted || matches!(instance.moving, Moving::Sent { .. } | Moving::Synchronising);
         if moves {
             MOVING_INFO_MS
-        } else if instance.kind == Kind::Replica && (urgent || instance.report.link_down_ms > 0 || strays) {
+        } else if urgent || instance.kind == Kind::Replica && (!instance.report.link_up || strays) {
             CLOSE_INFO_MS.min(self.periods.info_ms)
         } else {
             self.periods.info_ms
@@ -278,7 +316,12 @@ impl Sentinel {
     }
 
     pub(super) fn ask_info(&mut self, settings: &Settings, instance: &mut Instance) {
-        if self.ask(instance.link, &[settings.word("INFO")], Asked::Info) {
+        let may_be_primary = instance.info_ms.is_some() && instance.role == Role::Primary;
+        if may_be_primary && instance.kind == Kind::Replica && instance.priority.is_none() {
+            self.ask(instance.link, &[settings.word("CONFIG"), "GET", "slave-priority"], Asked::Priority);
+        }
+        self.infos_asked += 1;
+        if self.ask(instance.link, &[settings.word("INFO")], Asked::Info { number: self.infos_asked }) {
             instance.info_asked_ms = Some(self.clock.now_ms);
         }
     }
@@ -299,23 +342,30 @@ impl Sentinel {
             let own_ip = self.links.get(id).and_then(|link| link.own_ip.as_ref());
             if let Some(host) = self.identity.announce_ip.as_ref().or(own_ip) {
                 hello.sentinel.host.clone_from(host);
-                self.ask(*id, &[group.settings.word("PUBLISH"), CHANNEL, &hello.text()], Asked::Hello);
+                let asked = Asked::Hello { sent_ms: self.clock.now_ms };
+                self.ask(*id, &[group.settings.word("PUBLISH"), CHANNEL, &hello.text()], asked);
             }
         }
     }
 
-    /// Tells everybody at once who the primary is.
-    pub(super) fn tell_all(&mut self, group: &mut Group) {
-        group.instances().for_each(|instance| instance.told_ms = None);
+    /// Sends the hello message now. The old primary gets it later, since it may be holding PUBLISH back.
+    pub(super) fn announce(&mut self, group: &mut Group) {
+        let mut listeners = Vec::new();
+        for instance in group.sentinels.values_mut().chain(group.replicas.values_mut()) {
+            instance.told_ms = Some(self.clock.now_ms);
+            listeners.push(instance.link);
+        }
+        group.primary.told_ms = None;
+        self.say_hello(group, &listeners);
     }
 
     // Who is down
 
     /// Finds whom this Sentinel cannot reach any more, or again.
     fn find_down(&mut self, group: &mut Group) {
-        let Group { settings, primary, replicas, sentinels, .. } = &*group;
+        let Group { primary, replicas, sentinels, .. } = &*group;
         let all = std::iter::once(primary).chain(replicas.values()).chain(sentinels.values());
-        let changed = all.filter(|instance| self.is_down(settings, instance) != instance.down_since.is_some());
+        let changed = all.filter(|instance| self.is_down(group, instance) != instance.down_since.is_some());
         let changed: Vec<(Kind, String)> = changed.map(|instance| (instance.kind, instance.name.clone())).collect();
         for (kind, name) in changed {
             let instance = match kind {
@@ -343,7 +393,8 @@ impl Sentinel {
         }
     }
 
-    fn is_down(&mut self, settings: &Settings, instance: &Instance) -> bool {
+    fn is_down(&mut self, group: &Group, instance: &Instance) -> bool {
+        let settings = &group.settings;
         let Some(link) = self.links.get(&instance.link) else { return true };
         let clock = &mut self.clock;
         let is_silent = link.silent_since.is_some_and(|since| clock.is_due(since + settings.down_after_ms));
@@ -352,13 +403,18 @@ impl Sentinel {
             .zip(settings.refused_after_ms)
             .is_some_and(|(since, after_ms)| clock.is_due(since + after_ms));
         let is_primary = instance.kind == Kind::Primary;
-        // It may have been told so by another Sentinel, from which nothing has come yet.
-        let is_replica = is_primary
-            && instance.role == Role::Replica
-            && clock.is_due(instance.role_since + settings.down_after_ms + 2 * self.periods.info_ms);
+        let is_replica = is_primary && instance.role == Role::Replica && {
+            let is_followed =
+                |node: &Instance| instance.report.primary.as_ref().is_some_and(|of| self.names.same(of, &node.address));
+            // Outside the group it may follow a new primary that only another Sentinel knows so far.
+            let is_in_group = is_followed(instance) || group.replicas.values().any(is_followed);
+            let is_abandoned = is_in_group && !group.failover.has_promoted();
+            let wait_ms = if is_abandoned { ABANDONED_MS } else { settings.down_after_ms + 2 * self.periods.info_ms };
+            clock.is_due(instance.role_since + wait_ms)
+        };
         let reboots =
             is_primary && instance.rebooted_ms.is_some_and(|since| clock.is_due(since + settings.reboot_down_after_ms));
-        is_silent || is_gone || is_replica || reboots
+        is_silent || is_gone || is_replica || reboots || is_primary && group.has_primary_lost_data()
     }
 
     /// Finds whether enough Sentinels agree that the primary is down.

@@ -27,7 +27,7 @@ const SENTINEL: &[Command] = &[
         .syntax("[parameter value [parameter value ...]]"),
     command("failover", -3)
         .about("2.8.4", CONSTANT, "Lets a replica take over, without asking other Sentinels.")
-        .syntax("primary-name [COORDINATED]"),
+        .syntax("primary-name [COORDINATED | FORCE]"),
     command("flushconfig", 2).about("2.8.4", CONSTANT, "Writes the configuration file anew."),
     of_group("get-master-addr-by-name")
         .about("2.8.4", CONSTANT, "Returns where the primary of that name is.")

@@ -6,6 +6,7 @@
 //! Invariants
 //! - writes are held up from the beginning to the end, whichever end that is
 //! - nobody becomes a replica of this node meanwhile
+//! - both states end: the wait when no replica is left to wait for, and the takeover by a deadline
 
 use tracing::info;
 
@@ -13,6 +14,9 @@ use super::link::Link;
 use super::{Action, LinkId, Primary, Reason, ReplicaHandshake, Role};
 use crate::commands::replication::FailoverRequest;
 use crate::observe;
+
+/// The least time that the target gets to take over, however little is left of TIMEOUT.
+const MIN_TAKEOVER_MS: u64 = 5000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Failover {
@@ -27,6 +31,8 @@ pub(super) enum Failover {
     },
     InProgress {
         to: (String, i64),
+        /// If the target has not answered by then, this node is the primary again.
+        deadline_ms: u64,
     },
 }
 
@@ -98,7 +104,7 @@ impl Primary {
             Failover::None => return,
             Failover::WaitForSync { to: None, .. } => info!("FAILOVER to any replica aborted: {why}"),
             Failover::WaitForSync { to: Some((host, port)), .. } => info!("FAILOVER to {host}:{port} aborted: {why}"),
-            Failover::InProgress { to: (host, port) } => {
+            Failover::InProgress { to: (host, port), .. } => {
                 info!("FAILOVER to {host}:{port} aborted: {why}");
                 return self.actions.push(Action::FollowNobody);
             }
@@ -129,32 +135,44 @@ impl Primary {
 
     /// Goes on with a failover if its time is over, or a replica has everything.
     pub(super) fn tend_failover(&mut self, now_ms: u64) {
-        let Failover::WaitForSync { to, deadline_ms, force, number } = &self.failover else { return };
+        let (to, deadline_ms, force, number) = match &self.failover {
+            Failover::WaitForSync { to, deadline_ms, force, number } => (to, *deadline_ms, *force, *number),
+            Failover::InProgress { deadline_ms, .. } if *deadline_ms <= now_ms => {
+                return self.end_failover("Failover target did not take over before timeout");
+            }
+            Failover::InProgress { .. } | Failover::None => return,
+        };
         if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
-            match to.clone().filter(|_| *force) {
+            match to.clone().filter(|_| force) {
                 Some(to) => {
                     info!("FAILOVER to {}:{} time out exceeded, failing over.", to.0, to.1);
-                    self.change_places(to);
+                    self.change_places(to, None, now_ms);
                 }
                 None => self.end_failover("Replica never caught up before timeout"),
             }
             return;
         }
+        let wanted = |link: &&Link| to.as_ref().is_none_or(|to| is_at(link, to));
+        if !force && !self.links.values().any(|link| wanted(&link)) {
+            // It cannot come back while the failover lasts.
+            return self.end_failover("Replica disconnected");
+        }
         if number.is_none_or(|number| self.stream.next_number() < number) {
             return;
         }
         let end = self.stream.offset();
-        let wanted = |link: &&Link| to.as_ref().is_none_or(|to| is_at(link, to));
         let has_all = |link: &&Link| link.is_online() && link.ack == end && link.ip().is_some();
         let Some(replica) = self.links.values().filter(wanted).find(has_all) else { return };
         let to = (replica.ip().unwrap_or_default(), i64::from(replica.handshake.capabilities.listening_port));
         info!("Failover target {}:{} is synced, failing over.", to.0, to.1);
-        self.change_places(to);
+        self.change_places(to, deadline_ms, now_ms);
     }
 
-    fn change_places(&mut self, to: (String, i64)) {
+    /// Without a deadline the target has `repl-timeout` to take over.
+    fn change_places(&mut self, to: (String, i64), deadline_ms: Option<u64>, now_ms: u64) {
+        let deadline_ms = deadline_ms.unwrap_or(now_ms + self.settings.timeout_s * 1000).max(now_ms + MIN_TAKEOVER_MS);
         self.actions.push(Action::FollowTarget { host: to.0.clone(), port: to.1 as u16 });
-        self.failover = Failover::InProgress { to };
+        self.failover = Failover::InProgress { to, deadline_ms };
     }
 
     // The other side

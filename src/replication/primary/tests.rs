@@ -1066,6 +1066,34 @@ fn a_failover_ends_with_its_time_or_is_forced_then() {
 }
 
 #[test]
+fn a_failover_whose_target_does_not_answer_ends() {
+    for (timeout_ms, lasts_ms) in [(Some(8000), 8000), (Some(100), 5000), (None, settings().timeout_s * 1000)] {
+        let mut world = World::new(settings());
+        world.online(1);
+        let number = world.next_number;
+        assert_eq!(failover(&mut world, FailoverRequest { to: to(7000), timeout_ms, force: false }), Ok(()));
+        world.tell(Event::WritesPaused { number });
+        world.tell(Event::Demoted { number });
+        world.pass(lasts_ms - 100);
+        assert_eq!(world.follows, [Some(("127.0.0.1".into(), 7000))]);
+        world.pass(100);
+        assert_eq!((&world.follows[1..], world.paused), (&[None][..], false));
+    }
+}
+
+#[test]
+fn a_failover_without_a_timeout_ends_when_its_replica_is_gone() {
+    let mut world = World::new(settings());
+    world.online(1);
+    world.write(0, &["DEL", "a"]);
+    let number = world.next_number;
+    assert_eq!(failover(&mut world, FailoverRequest::default()), Ok(()));
+    world.tell(Event::WritesPaused { number });
+    world.pass(settings().timeout_s * 1000 + 200);
+    assert!(!world.paused && world.follows.is_empty());
+}
+
+#[test]
 fn a_replica_that_is_asked_to_take_over_promotes_itself_and_then_lets_the_old_primary_in() {
     let mut world = World::new(settings());
     world.online(9);

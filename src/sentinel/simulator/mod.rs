@@ -4,12 +4,17 @@
 //! Checked in every history: one leader for each epoch, and one primary; and when everybody can talk again, all Sentinels agree on one primary that all nodes
 //! follow. Then that primary ends for good while a minority of the Sentinels is cut off, and the majority has to replace it.
 //!
+//! Clients write all the time. [`losses`] has the histories in which none of their acknowledged writes may be lost.
+//!
 //! `BASALT_SENTINEL_HISTORIES` (400) is the number of histories; `BASALT_TEST_SEED` repeats one.
 
+mod losses;
 mod node;
+mod replication;
 mod world;
 
 use crate::keyspace::Dice;
+use node::Support;
 use world::{Host, World};
 
 /// How long things go wrong, in simulated milliseconds.
@@ -24,6 +29,7 @@ fn number(name: &str, default: u64) -> u64 {
 fn run(seed: u64) {
     let mut dice = Dice::new(seed);
     let mut world = World::new(&mut dice);
+    world.nodes.iter_mut().for_each(|node| node.support = Support::ALL[dice.below(Support::ALL.len())]);
     // They find each other first.
     world.run_until(3_000);
     let mut at_ms = world.now_ms();
@@ -54,7 +60,7 @@ fn settle(world: &mut World, failure: &str) {
 /// Something goes wrong, or right again.
 fn disturb(world: &mut World, dice: &mut Dice) {
     let (nodes, sentinels) = (world.nodes.len(), world.sentinels.len());
-    match dice.below(11) {
+    match dice.below(16) {
         0..=2 => world.end_node(world.primary().unwrap_or(0)),
         3 => world.end_node(dice.below(nodes)),
         4 | 5 => world.start_node(dice.below(nodes)),
@@ -66,17 +72,26 @@ fn disturb(world: &mut World, dice: &mut Dice) {
         }
         8 => world.join_all(),
         9 => world.fill_disk(dice.below(sentinels)),
-        _ => world.ask_for_failover(dice.below(sentinels)),
+        10 => world.restart_empty(dice.below(nodes)),
+        11 => world.lag(dice.below(nodes), dice.below(5_000) as u64),
+        12 => world.leader_dies_in = Some(dice.below(30) as u32),
+        13 => world.ask_for_failover(dice.below(sentinels), &["FORCE"]),
+        _ => world.ask_for_failover(dice.below(sentinels), &[]),
     }
 }
 
 #[test]
 fn there_is_one_primary_whatever_happens() {
+    each_seed(1, run);
+}
+
+/// Runs one in `share` of the configured number of histories.
+fn each_seed(share: u64, run: fn(u64)) {
     if let Ok(seed) = std::env::var("BASALT_TEST_SEED") {
         return run(seed.parse().expect("a number"));
     }
     let first = crate::base::random::random_u64() >> 16;
-    for seed in first..first + number("BASALT_SENTINEL_HISTORIES", 400) {
+    for seed in first..first + number("BASALT_SENTINEL_HISTORIES", 400) / share {
         if let Err(panicked) = std::panic::catch_unwind(|| run(seed)) {
             eprintln!("BASALT_TEST_SEED={seed}");
             std::panic::resume_unwind(panicked);
@@ -103,7 +118,8 @@ fn the_last_node_is_a_primary_again_after_following_a_dead_one() {
         let mut world = World::new(&mut Dice::new(seed));
         world.run_until(3_000);
         (1..world.nodes.len()).for_each(|number| world.end_node(number));
-        world.nodes[0].primary = Some(world.nodes[1].address.clone());
+        let dead = world.nodes[1].address.clone();
+        world.nodes[0].follow(Some(dead));
         settle(&mut world, "no primary");
     }
 }

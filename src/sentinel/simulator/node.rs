@@ -1,47 +1,124 @@
-//! A simulated node: as much of one as a Sentinel sees.
+//! A simulated node: the commands that a Sentinel sends, and its data as a list of writes.
 
 use crate::sentinel::address::Address;
+use crate::sentinel::history::History;
 
 /// A connection at its other end.
 pub type ConnectionId = u64;
+
+/// What a node offers for a planned failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Support {
+    Failover,
+    /// FAILOVER is denied.
+    Pause,
+    /// CLIENT PAUSE is denied too.
+    Nothing,
+    /// As `Nothing`, and it drops its replicas when it becomes one, like Redis before 6.2.
+    Ancient,
+}
+
+impl Support {
+    pub const ALL: [Support; 4] = [Support::Failover, Support::Pause, Support::Nothing, Support::Ancient];
+}
+
+/// The link of a replica to its primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Upstream {
+    Down,
+    /// It keeps its data instead of copying a primary that has restarted empty.
+    Refused,
+    /// A snapshot is on its way. The old data is still there.
+    Syncing {
+        until_ms: u64,
+    },
+    /// The old data is gone.
+    Loading {
+        until_ms: u64,
+        snapshot: Vec<u64>,
+        history: History,
+    },
+    /// The history of the primary when the link came up.
+    Up {
+        id: String,
+    },
+}
+
+/// The node's own FAILOVER command.
+#[derive(Clone, Debug)]
+pub struct HandOver {
+    pub to: Address,
+    pub deadline_ms: u64,
+}
 
 #[derive(Debug)]
 pub struct Node {
     pub address: Address,
     pub runs: bool,
-    pub starts: u64,
-    pub number: usize,
-    /// Whom it follows.
+    pub support: Support,
+    /// Basalt refuses to copy a primary that has restarted empty; Redis does not.
+    pub guards_data: bool,
+    /// Whom it follows, and whom its configuration file names.
     pub primary: Option<Address>,
-    /// Whether it has what that has.
-    pub is_linked: bool,
-    pub offset: u64,
+    pub saved_primary: Option<Address>,
+    pub upstream: Upstream,
+    /// It was told to follow its primary, and copies whatever that has.
+    pub obeys: bool,
+    /// Its link is up, but nothing arrives until then.
+    pub lags_until_ms: u64,
+    pub data: Vec<u64>,
+    id: String,
+    parent: Option<(String, u64)>,
+    pub started_empty: bool,
+    pub hand_over: Option<HandOver>,
+    paused_until_ms: u64,
     pub subscribers: Vec<ConnectionId>,
+    /// Commands that wait for the end of a pause, in order.
+    pub held: Vec<(ConnectionId, Vec<String>)>,
     /// Commands of a transaction, by connection.
     queued: Vec<(ConnectionId, Vec<Vec<String>>)>,
+    number: usize,
+    starts: u64,
+    histories: u64,
 }
 
 /// What a command leads to.
+#[derive(Default)]
 pub struct Outcome {
     pub reply: String,
     /// A message for all subscribers.
     pub message: Option<String>,
-    /// The connection closes all of its kind.
+    /// All other connections are closed.
     pub kills_clients: bool,
 }
+
+const OK: &str = "+OK\r\n";
+const DENIED: &str = "-NOPERM\r\n";
 
 impl Node {
     pub fn new(number: usize, address: Address, primary: Option<Address>) -> Node {
         Node {
             address,
             runs: true,
-            starts: 0,
-            number,
+            support: Support::Failover,
+            guards_data: true,
+            upstream: if primary.is_some() { Upstream::Up { id: "first".to_owned() } } else { Upstream::Down },
+            saved_primary: primary.clone(),
             primary,
-            is_linked: true,
-            offset: 0,
+            obeys: false,
+            lags_until_ms: 0,
+            data: Vec::new(),
+            id: "first".to_owned(),
+            parent: None,
+            started_empty: false,
+            hand_over: None,
+            paused_until_ms: 0,
             subscribers: Vec::new(),
+            held: Vec::new(),
             queued: Vec::new(),
+            number,
+            starts: 0,
+            histories: 0,
         }
     }
 
@@ -49,85 +126,198 @@ impl Node {
         self.runs = false;
         self.subscribers.clear();
         self.queued.clear();
+        self.held.clear();
+        (self.hand_over, self.paused_until_ms, self.obeys) = (None, 0, false);
+        self.upstream = Upstream::Down;
     }
 
     pub fn start(&mut self) {
         if !self.runs {
             self.runs = true;
             self.starts += 1;
-            self.is_linked = false;
+            self.started_empty = self.data.is_empty();
+            self.primary.clone_from(&self.saved_primary);
+            if self.primary.is_none() && !self.started_empty {
+                self.branch();
+            }
         }
     }
 
-    pub fn execute(&mut self, from: ConnectionId, words: &[&str], replicas: &[Address]) -> Outcome {
-        let plain = |reply: &str| Outcome { reply: reply.to_owned(), message: None, kills_clients: false };
-        let name = words[0].to_ascii_uppercase();
-        if name == "MULTI" {
-            self.queued.push((from, Vec::new()));
-            return plain("+OK\r\n");
-        }
-        if let Some(index) = self.queued.iter().position(|(of, _)| *of == from) {
-            if name != "EXEC" {
-                self.queued[index].1.push(words.iter().map(|word| (*word).to_owned()).collect());
-                return plain("+QUEUED\r\n");
-            }
-            let (_, commands) = self.queued.remove(index);
-            let mut reply = format!("*{}\r\n", commands.len());
-            let mut kills_clients = false;
-            for words in commands {
-                reply += "+OK\r\n";
-                kills_clients |= words.iter().any(|word| word == "KILL");
-                if let [name, host, port] = &words[..]
-                    && name == "SLAVEOF"
-                {
-                    self.follow((host != "NO").then(|| Address::new(host, port.parse().expect("a port"))));
-                }
-            }
-            return Outcome { reply, message: None, kills_clients };
-        }
-        match name.as_str() {
-            "PING" => plain("+PONG\r\n"),
-            "INFO" => {
-                let text = self.info(replicas);
-                plain(&format!("${}\r\n{text}\r\n", text.len()))
-            }
-            "PUBLISH" => Outcome { message: Some(words[2].to_owned()), ..plain(":1\r\n") },
-            "SUBSCRIBE" => {
-                self.subscribers.push(from);
-                plain("*3\r\n$9\r\nsubscribe\r\n$1\r\nx\r\n:1\r\n")
-            }
-            "FAILOVER" => plain("-ERR FAILOVER requires connected replicas.\r\n"),
-            _ => plain("+OK\r\n"),
-        }
+    pub fn lose_data(&mut self) {
+        self.data.clear();
+        self.branch();
+        self.parent = None;
     }
 
-    fn follow(&mut self, primary: Option<Address>) {
+    pub fn history(&self) -> History {
+        History { id: self.id.clone(), offset: self.data.len() as u64, parent: self.parent.clone() }
+    }
+
+    pub fn adopt(&mut self, history: &History) {
+        if self.id != history.id {
+            (self.id, self.parent) = (history.id.clone(), history.parent.clone());
+        }
+        (self.obeys, self.started_empty) = (false, false);
+        self.upstream = Upstream::Up { id: history.id.clone() };
+    }
+
+    fn branch(&mut self) {
+        self.histories += 1;
+        let before = std::mem::replace(&mut self.id, format!("{}-{}", self.number, self.histories));
+        self.parent = Some((before, self.data.len() as u64));
+    }
+
+    pub fn is_linked(&self) -> bool {
+        matches!(self.upstream, Upstream::Up { .. })
+    }
+
+    pub fn is_loading(&self) -> bool {
+        matches!(self.upstream, Upstream::Loading { .. })
+    }
+
+    pub fn holds_writes(&self, now_ms: u64) -> bool {
+        self.hand_over.is_some() || now_ms < self.paused_until_ms
+    }
+
+    pub fn follow(&mut self, primary: Option<Address>) {
         if self.primary != primary {
-            self.is_linked = false;
+            self.upstream = Upstream::Down;
+            if primary.is_none() {
+                self.branch();
+            }
         }
+        self.obeys = primary.is_some();
         self.primary = primary;
     }
 
-    fn info(&self, replicas: &[Address]) -> String {
-        let mut text = format!("run_id:{:030}{:010}\r\n", self.number, self.starts);
-        match &self.primary {
-            None => {
-                text += "role:master\r\n";
-                for (number, Address { host, port }) in replicas.iter().enumerate() {
-                    text += &format!("slave{number}:ip={host},port={port},state=online,offset=0,lag=0\r\n");
+    /// Ends its FAILOVER as a primary.
+    pub fn abort_hand_over(&mut self) {
+        self.hand_over = None;
+        self.follow(None);
+    }
+
+    pub fn execute(&mut self, from: ConnectionId, words: &[&str], replicas: &[Address], now_ms: u64) -> Outcome {
+        let mut outcome = Outcome::default();
+        let block = self.queued.iter().position(|(of, _)| *of == from);
+        outcome.reply = match (words, block) {
+            (["MULTI"], _) => {
+                self.queued.push((from, Vec::new()));
+                OK.to_owned()
+            }
+            (["EXEC"], Some(index)) => {
+                let (_, commands) = self.queued.remove(index);
+                if self.is_loading() {
+                    return Outcome { reply: "-EXECABORT\r\n".to_owned(), ..outcome };
+                }
+                let mut reply = format!("*{}\r\n", commands.len());
+                for words in &commands {
+                    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+                    let one = self.execute(from, &words, replicas, now_ms);
+                    reply += &one.reply;
+                    outcome.kills_clients |= one.kills_clients;
+                }
+                reply
+            }
+            (_, Some(index)) => {
+                self.queued[index].1.push(words.iter().map(|word| (*word).to_owned()).collect());
+                "+QUEUED\r\n".to_owned()
+            }
+            (["INFO"], None) => {
+                let text = self.info(replicas);
+                format!("${}\r\n{text}\r\n", text.len())
+            }
+            (["PUBLISH", _, message], None) => {
+                outcome.message = Some((*message).to_owned());
+                ":1\r\n".to_owned()
+            }
+            (_, None) => {
+                outcome.kills_clients = words.contains(&"KILL");
+                self.obey(from, words, replicas, now_ms).to_owned()
+            }
+        };
+        outcome
+    }
+
+    fn obey(&mut self, from: ConnectionId, words: &[&str], replicas: &[Address], now_ms: u64) -> &'static str {
+        let address = |host: &str, port: &str| Address::new(host, port.parse().expect("a port"));
+        let after = |ms: &str| now_ms + ms.parse::<u64>().expect("a time");
+        match words {
+            ["PING"] if self.is_loading() => return "-LOADING\r\n",
+            ["PING"] => return "+PONG\r\n",
+            ["SUBSCRIBE", _] => {
+                self.subscribers.push(from);
+                return "*3\r\n$9\r\nsubscribe\r\n$1\r\nx\r\n:1\r\n";
+            }
+            ["CONFIG", "REWRITE"] => self.saved_primary.clone_from(&self.primary),
+            ["SLAVEOF", ..] if self.hand_over.is_some() => return "-ERR REPLICAOF not allowed while failing over.\r\n",
+            ["SLAVEOF", ..] if self.is_loading() => return "-LOADING\r\n",
+            ["SLAVEOF", "NO", "ONE"] => self.follow(None),
+            ["SLAVEOF", host, port] => {
+                let primary = Some(address(host, port));
+                let is_same = self.primary == primary;
+                self.follow(primary);
+                if is_same {
+                    return "+OK Already connected to specified master\r\n";
                 }
             }
+            ["FAILOVER", ..] if self.support != Support::Failover => return DENIED,
+            ["FAILOVER", "ABORT"] if self.hand_over.is_none() => return "-ERR No failover in progress.\r\n",
+            ["FAILOVER", "ABORT"] => self.abort_hand_over(),
+            ["FAILOVER", ..] if self.hand_over.is_some() => return "-ERR FAILOVER already in progress.\r\n",
+            ["FAILOVER", ..] if self.primary.is_some() => return "-ERR FAILOVER is not valid on a replica.\r\n",
+            ["FAILOVER", "TO", host, port, "TIMEOUT", timeout] => {
+                let to = address(host, port);
+                if !replicas.contains(&to) {
+                    return "-ERR FAILOVER target replica is not online.\r\n";
+                }
+                self.hand_over = Some(HandOver { to, deadline_ms: after(timeout) });
+            }
+            ["CLIENT", "PAUSE", ..] if matches!(self.support, Support::Nothing | Support::Ancient) => return DENIED,
+            ["CLIENT", "PAUSE", ms, ..] => self.paused_until_ms = self.paused_until_ms.max(after(ms)),
+            ["CLIENT", "UNPAUSE"] => self.paused_until_ms = 0,
+            _ => {}
+        }
+        OK
+    }
+
+    fn info(&self, replicas: &[Address]) -> String {
+        let offset = self.data.len();
+        let mut text = format!("run_id:{:030}{:010}\r\n", self.number, self.starts);
+        text += &format!("loading:{}\r\n", u8::from(self.is_loading()));
+        text += &format!("rdb_last_load_keys_loaded:{}\r\n", u8::from(!self.started_empty));
+        match &self.primary {
+            None => text += "role:master\r\n",
             Some(Address { host, port }) => {
-                let link = if self.is_linked { "up" } else { "down" };
+                let link = if self.is_linked() { "up" } else { "down" };
+                let is_syncing = matches!(self.upstream, Upstream::Syncing { .. } | Upstream::Loading { .. });
                 text += &format!(
                     "role:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\nmaster_link_status:{link}\r\n\
-                     slave_repl_offset:{}\r\nslave_priority:100\r\n",
-                    self.offset
+                     master_sync_in_progress:{}\r\nslave_repl_offset:{offset}\r\nslave_priority:100\r\n",
+                    u8::from(is_syncing)
                 );
-                if !self.is_linked {
+                if !self.is_linked() {
                     text += "master_link_down_since_seconds:1\r\n";
                 }
+                if self.upstream == Upstream::Refused {
+                    text += "master_sync_refused:empty-primary\r\n";
+                }
             }
+        }
+        for (number, Address { host, port }) in replicas.iter().enumerate() {
+            text += &format!("slave{number}:ip={host},port={port},state=online,offset=0,lag=0\r\n");
+        }
+        let state = match (&self.hand_over, &self.primary) {
+            (None, _) => "no-failover",
+            (Some(_), None) => "waiting-for-sync",
+            (Some(_), Some(_)) => "failover-in-progress",
+        };
+        text += &format!("master_failover_state:{state}\r\nmaster_replid:{}\r\n", self.id);
+        if let Some((id, branch)) = &self.parent {
+            text += &format!("master_replid2:{id}\r\nsecond_repl_offset:{}\r\n", branch + 1);
+        }
+        text += &format!("master_repl_offset:{offset}\r\n# Keyspace\r\n");
+        if offset > 0 {
+            text += &format!("db0:keys={offset}\r\n");
         }
         text
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::node::{ConnectionId, Node};
+use super::replication::Replication;
 use crate::keyspace::Dice;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer, reply};
@@ -12,6 +13,10 @@ use crate::sentinel::link::{Line, LinkId};
 use crate::sentinel::{Action, Event, Sentinel};
 
 const GROUP: &str = "group";
+/// How often nodes replicate and clients write.
+const STEP_MS: u64 = 40;
+/// How many of the last events a failure shows.
+const SHOWN_EVENTS: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Host {
@@ -21,6 +26,7 @@ pub enum Host {
 
 pub struct Watcher {
     machine: Sentinel,
+    runs: bool,
     /// What is on its disk, which may take nothing more.
     saved: Vec<String>,
     is_disk_full: bool,
@@ -58,6 +64,7 @@ enum WorldEvent {
     Wake {
         sentinel: usize,
     },
+    Step,
 }
 
 pub struct World {
@@ -65,17 +72,31 @@ pub struct World {
     pub sentinels: Vec<Watcher>,
     now_ms: u64,
     dice: Dice,
-    delay_ms: usize,
+    pub delay_ms: usize,
+    /// How long a snapshot takes to arrive.
+    pub sync_ms: u64,
+    pub clients_write: bool,
+    /// By Sentinel: the node to which the client of that Sentinel is connected.
+    clients: Vec<Option<usize>>,
+    pub acknowledged: Vec<u64>,
+    /// After how many more commands of a failover the Sentinel that sends them dies.
+    pub leader_dies_in: Option<u32>,
+    /// How often a Sentinel has found the primary down.
+    pub primary_downs: usize,
     /// By time, then in the order in which they were thought of.
     happenings: BTreeMap<(u64, u64), WorldEvent>,
     next: u64,
     connections: BTreeMap<ConnectionId, Connection>,
     /// When the last message of each connection arrives, in each direction: they stay in order.
     arrivals: BTreeMap<(ConnectionId, bool), u64>,
+    /// Connections that have ended at the peer, which the Sentinel has still to notice.
+    closed: BTreeSet<ConnectionId>,
     cut: BTreeSet<Host>,
     /// What was sent to or from a host that is cut off, in order. TCP sends it again: a connection that lasts has no gaps.
     held: Vec<(ConnectionId, bool, Vec<u8>)>,
     quorum: usize,
+    /// What the Sentinels have published, for the report of a failure.
+    events: Vec<String>,
     /// Who was elected in an epoch, and whom it made the primary.
     leaders: BTreeMap<u64, usize>,
     primaries: BTreeMap<u64, Address>,
@@ -91,6 +112,13 @@ fn place(host: Host) -> Address {
 fn host_at(address: &Address) -> Option<Host> {
     let number = address.host.rsplit('.').next()?.parse::<usize>().ok()? - 1;
     Some(if address.port == 26379 { Host::Sentinel(number) } else { Host::Node(number) })
+}
+
+/// Whether a leader sends this as a step of its failover, and not all the time.
+fn is_step(action: &Action) -> bool {
+    let Action::Send { bytes, .. } = action else { return false };
+    let command = bytes.split(|byte| *byte == b'\n').nth(2).unwrap_or_default().trim_ascii_end();
+    [&b"FAILOVER"[..], b"CLIENT", b"SLAVEOF", b"EXEC", b"PUBLISH", b"SENTINEL"].contains(&command)
 }
 
 impl Watcher {
@@ -118,13 +146,21 @@ impl World {
             now_ms: 0,
             dice: Dice::new(dice.below(usize::MAX) as u64),
             delay_ms: [1, 5, 30][dice.below(3)],
+            sync_ms: 500,
+            clients_write: true,
+            clients: vec![None; sentinels],
+            acknowledged: Vec::new(),
+            leader_dies_in: None,
+            primary_downs: 0,
             happenings: BTreeMap::new(),
             next: 0,
             connections: BTreeMap::new(),
             arrivals: BTreeMap::new(),
+            closed: BTreeSet::new(),
             cut: BTreeSet::new(),
             held: Vec::new(),
             quorum: 1 + dice.below(sentinels / 2 + 1),
+            events: Vec::new(),
             leaders: BTreeMap::new(),
             primaries: BTreeMap::new(),
         };
@@ -139,6 +175,7 @@ impl World {
             world.sentinels.push(watcher);
             world.after(number);
         }
+        world.schedule(0, WorldEvent::Step);
         world
     }
 
@@ -151,6 +188,7 @@ impl World {
         machine.handle(Event::Woken, 0);
         Watcher {
             machine,
+            runs: true,
             saved,
             is_disk_full: false,
             drift: self.dice.below(100) as i64 - 50,
@@ -179,6 +217,7 @@ impl World {
 
     pub fn end_node(&mut self, number: usize) {
         self.nodes[number].end();
+        self.disconnect_clients(number);
         let gone: Vec<ConnectionId> =
             self.connections.iter().filter(|(_, of)| of.to == Host::Node(number)).map(|(id, _)| *id).collect();
         gone.into_iter().for_each(|connection| self.fail(connection, false));
@@ -186,6 +225,34 @@ impl World {
 
     pub fn start_node(&mut self, number: usize) {
         self.nodes[number].start();
+    }
+
+    pub fn restart_empty(&mut self, number: usize) {
+        self.end_node(number);
+        self.nodes[number].lose_data();
+        self.start_node(number);
+    }
+
+    /// Nothing reaches a replica from its primary for `ms`, though the link stays up.
+    pub fn lag(&mut self, number: usize, ms: u64) {
+        self.nodes[number].lags_until_ms = self.now_ms + ms;
+    }
+
+    /// Whether the node is a replica, also after a restart, whose data a running primary has too.
+    pub fn is_spare(&self, number: usize) -> bool {
+        let node = &self.nodes[number];
+        let is_source =
+            |other: &Node| other.runs && other.primary.is_none() && node.primary.as_ref() == Some(&other.address);
+        node.hand_over.is_none() && node.saved_primary.is_some() && self.nodes.iter().any(is_source)
+    }
+
+    /// What it has sent still arrives.
+    fn end_sentinel(&mut self, number: usize) {
+        self.sentinels[number].runs = false;
+        let to_it = self.connections.iter().filter(|(_, connection)| connection.to == Host::Sentinel(number));
+        for connection in to_it.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.fail(connection, false);
+        }
     }
 
     pub fn restart_sentinel(&mut self, number: usize) {
@@ -224,11 +291,20 @@ impl World {
         self.join_all();
         self.sentinels.iter_mut().for_each(|watcher| watcher.is_disk_full = false);
         (0..self.nodes.len()).for_each(|number| self.start_node(number));
+        self.leader_dies_in = None;
+        for number in 0..self.sentinels.len() {
+            if !self.sentinels[number].runs {
+                self.restart_sentinel(number);
+            }
+        }
     }
 
-    pub fn ask_for_failover(&mut self, sentinel: usize) {
+    pub fn ask_for_failover(&mut self, sentinel: usize, options: &[&str]) {
+        if !self.sentinels[sentinel].runs {
+            return;
+        }
         let mut args = OwnedArgs::default();
-        ["SENTINEL", "FAILOVER", GROUP].iter().for_each(|word| args.push(word.as_bytes()));
+        ["SENTINEL", "FAILOVER", GROUP].iter().chain(options).for_each(|word| args.push(word.as_bytes()));
         self.command(sentinel, &args.args());
     }
 
@@ -241,6 +317,10 @@ impl World {
             self.happen(happening);
         }
         self.now_ms = until_ms;
+    }
+
+    pub fn run_for(&mut self, ms: u64) {
+        self.run_until(self.now_ms + ms);
     }
 
     fn schedule(&mut self, at_ms: u64, happening: WorldEvent) {
@@ -271,6 +351,7 @@ impl World {
     }
 
     fn fail(&mut self, connection: ConnectionId, refused: bool) {
+        self.closed.insert(connection);
         let at_ms = self.now_ms + self.delay();
         self.schedule(at_ms, WorldEvent::Failed { connection, refused });
     }
@@ -296,6 +377,7 @@ impl World {
                 assert_eq!(len, bytes.len(), "one reply");
                 self.tell(of.sentinel, Event::Replied { link: of.link, line: of.line, reply: &reply });
             }
+            WorldEvent::Step => self.step(),
             WorldEvent::Wake { sentinel } => {
                 // Otherwise it was to be woken earlier, and has been.
                 if self.sentinels[sentinel].wakes_ms.take_if(|at_ms| *at_ms == self.now_ms).is_some() {
@@ -308,6 +390,9 @@ impl World {
     // Sentinels
 
     fn tell(&mut self, sentinel: usize, event: Event<'_>) {
+        if !self.sentinels[sentinel].runs {
+            return;
+        }
         let now_ms = self.clock(sentinel);
         self.sentinels[sentinel].machine.handle(event, now_ms);
         self.after(sentinel);
@@ -333,7 +418,20 @@ impl World {
     fn after(&mut self, number: usize) {
         let watcher = &mut self.sentinels[number];
         watcher.save();
+        let leads = watcher.machine.groups[GROUP].failover.stage.is_some();
         for action in watcher.machine.take_actions() {
+            if leads
+                && is_step(&action)
+                && let Some(steps) = self.leader_dies_in
+            {
+                self.leader_dies_in = steps.checked_sub(1);
+                if steps == 0 {
+                    return self.end_sentinel(number);
+                }
+            }
+            if let Action::Publish { channel, message } = &action {
+                self.events.push(format!("{} Sentinel {number}: {channel} {message}", self.now_ms));
+            }
             match action {
                 Action::Connect { link, line, address } => self.connect(number, link, line, &address),
                 Action::Send { link, line, bytes } => {
@@ -347,6 +445,9 @@ impl World {
                     }
                 }
                 Action::Publish { channel: "+elected-leader", .. } => self.elected(number),
+                Action::Publish { channel: "+sdown", message } if message.starts_with("master") => {
+                    self.primary_downs += 1;
+                }
                 Action::Publish { .. } | Action::Resolve { .. } => {}
                 Action::RunScript { .. } | Action::KillScript { .. } | Action::Crash => unreachable!("not asked for"),
             }
@@ -373,7 +474,7 @@ impl World {
         }
         let runs = match to {
             Host::Node(number) => self.nodes.get(number).is_some_and(|node| node.runs),
-            Host::Sentinel(number) => number < self.sentinels.len(),
+            Host::Sentinel(number) => self.sentinels.get(number).is_some_and(|watcher| watcher.runs),
         };
         if runs {
             let at_ms = self.now_ms + self.delay();
@@ -391,9 +492,11 @@ impl World {
         assert!(matches!(parsed, Ok(Parsed::Command { consumed }) if consumed == bytes.len()), "one whole command");
         let args = parser.args(bytes);
         match connection.to {
+            Host::Sentinel(number) if !self.sentinels[number].runs => self.fail(id, false),
             Host::Sentinel(number) => {
                 let reply = match args.get(0) {
                     b"PING" => b"+PONG\r\n".to_vec(),
+                    b"INFO" => b"$20\r\n\r\nbasalt_version:0\r\n\r\n"[..].into(),
                     b"CLIENT" => b"+OK\r\n".to_vec(),
                     _ => self.command(number, &args),
                 };
@@ -408,14 +511,17 @@ impl World {
     }
 
     fn arrive_at_node(&mut self, number: usize, id: ConnectionId, words: &[&str]) {
-        if !self.nodes[number].runs {
+        let node = &mut self.nodes[number];
+        if !node.runs || self.closed.contains(&id) {
             return;
         }
-        self.replicate();
+        if node.holds_writes(self.now_ms) && words[0] == "PUBLISH" || node.held.iter().any(|(of, _)| *of == id) {
+            return node.held.push((id, words.iter().map(|word| (*word).to_owned()).collect()));
+        }
         let own = self.nodes[number].address.clone();
-        let follows = |node: &&Node| node.runs && node.is_linked && node.primary.as_ref() == Some(&own);
+        let follows = |node: &&Node| node.runs && node.is_linked() && node.primary.as_ref() == Some(&own);
         let replicas: Vec<Address> = self.nodes.iter().filter(follows).map(|node| node.address.clone()).collect();
-        let outcome = self.nodes[number].execute(id, words, &replicas);
+        let outcome = self.nodes[number].execute(id, words, &replicas, self.now_ms);
         self.transmit(id, false, outcome.reply.into_bytes());
         if let Some(text) = outcome.message {
             let message = format!("*3\r\n$7\r\nmessage\r\n$18\r\n__sentinel__:hello\r\n${}\r\n{text}\r\n", text.len());
@@ -428,32 +534,59 @@ impl World {
                 self.connections.iter().filter(|(other, of)| **other != id && of.to == Host::Node(number) && of.is_up);
             let others: Vec<ConnectionId> = others.map(|(other, _)| *other).collect();
             self.nodes[number].subscribers.clear();
+            self.disconnect_clients(number);
             others.into_iter().for_each(|other| self.fail(other, false));
         }
     }
 
-    /// Primaries write; replicas that reach theirs have what it has.
-    fn replicate(&mut self) {
+    // Data
+
+    fn step(&mut self) {
+        let is_cut = (0..self.nodes.len()).map(|number| self.cut.contains(&Host::Node(number))).collect();
+        Replication { nodes: &mut self.nodes, is_cut, sync_ms: self.sync_ms, now_ms: self.now_ms }.step();
         for number in 0..self.nodes.len() {
-            let node = &self.nodes[number];
-            let Some(primary) = &node.primary else {
-                self.nodes[number].offset += 1;
-                continue;
-            };
-            let from = self.nodes.iter().position(|other| other.address == *primary);
-            let reaches = |from: usize| {
-                let is_cut = self.cut.contains(&Host::Node(number)) || self.cut.contains(&Host::Node(from));
-                from != number && self.nodes[from].runs && !is_cut && self.nodes[from].primary.is_none()
-            };
-            let from = from.filter(|from| node.runs && reaches(*from));
-            let offset = from.map(|from| self.nodes[from].offset);
-            let node = &mut self.nodes[number];
-            node.is_linked = offset.is_some();
-            node.offset = offset.unwrap_or(node.offset);
+            for (id, words) in std::mem::take(&mut self.nodes[number].held) {
+                if self.connections.contains_key(&id) {
+                    self.arrive_at_node(number, id, &words.iter().map(String::as_str).collect::<Vec<_>>());
+                }
+            }
+        }
+        if self.clients_write {
+            let client = self.dice.below(self.clients.len());
+            self.write(client);
+        }
+        self.schedule(self.now_ms + STEP_MS, WorldEvent::Step);
+    }
+
+    /// A client keeps its connection until it is closed or refuses a write. Then it asks its Sentinel again.
+    fn write(&mut self, client: usize) {
+        let watcher = &self.sentinels[client];
+        let named = &watcher.machine.groups[GROUP].current().address;
+        let named = || self.nodes.iter().position(|node| watcher.runs && node.address == *named);
+        let Some(number) = self.clients[client].or_else(named) else { return };
+        let node = &mut self.nodes[number];
+        let (waits, accepts) = (node.holds_writes(self.now_ms), node.runs && node.primary.is_none());
+        self.clients[client] = (waits || accepts).then_some(number);
+        if accepts && !waits {
+            node.data.push(self.now_ms);
+            self.acknowledged.push(self.now_ms);
         }
     }
 
+    fn disconnect_clients(&mut self, number: usize) {
+        self.clients.iter_mut().filter(|to| **to == Some(number)).for_each(|to| *to = None);
+    }
+
     // What must hold
+
+    /// The primary has all of these writes.
+    #[track_caller]
+    pub fn assert_has(&self, writes: &[u64], context: &str) {
+        let data = self.primary().map_or(&[][..], |number| &self.nodes[number].data);
+        // A write is the time at which it was made, so the data is sorted.
+        let lost: Vec<&u64> = writes.iter().filter(|write| data.binary_search(write).is_err()).collect();
+        assert!(!writes.is_empty() && lost.is_empty(), "{context}: lost {lost:?}\n{}", self.describe());
+    }
 
     fn elected(&mut self, number: usize) {
         let epoch = self.sentinels[number].machine.groups[GROUP].failover.epoch;
@@ -471,15 +604,16 @@ impl World {
 
     /// Whether all that are not cut off know all nodes, and agree on a running primary that the running nodes follow.
     pub fn is_well(&self) -> bool {
-        let joined = || (0..self.sentinels.len()).filter(|number| !self.cut.contains(&Host::Sentinel(*number)));
+        let is_joined = |number: &usize| self.sentinels[*number].runs && !self.cut.contains(&Host::Sentinel(*number));
+        let joined = || (0..self.sentinels.len()).filter(is_joined);
         let groups = || joined().map(|number| &self.sentinels[number].machine.groups[GROUP]);
         let Some(primary) = groups().next().map(|group| group.current().address.clone()) else { return false };
         groups().all(|group| group.current().address == primary && group.failover.stage.is_none())
             && groups().all(|group| group.replicas.len() + 1 == self.nodes.len())
             && self.primary().is_some()
             && self.nodes.iter().filter(|node| node.runs).all(|node| match &node.primary {
-                None => node.address == primary,
-                Some(of) => node.address != primary && *of == primary,
+                None => node.address == primary && !node.holds_writes(self.now_ms),
+                Some(of) => node.address != primary && *of == primary && node.is_linked(),
             })
     }
 
@@ -490,10 +624,12 @@ impl World {
     }
 
     pub fn describe(&self) -> String {
-        let mut text = format!("at {} ms, quorum {}, cut off: {:?}\n", self.now_ms, self.quorum, self.cut);
+        let mut text = self.events[self.events.len().saturating_sub(SHOWN_EVENTS)..].join("\n");
+        text += &format!("\nat {} ms, quorum {}, cut off: {:?}\n", self.now_ms, self.quorum, self.cut);
         for node in &self.nodes {
             let of = node.primary.as_ref().map(|primary| &primary.host);
-            text += &format!("{} runs {} follows {of:?} offset {}\n", node.address.host, node.runs, node.offset);
+            let (host, history) = (&node.address.host, node.history());
+            text += &format!("{host} runs {} follows {of:?} linked {} {history:?}\n", node.runs, node.is_linked());
         }
         for watcher in &self.sentinels {
             let group = &watcher.machine.groups[GROUP];

@@ -1,5 +1,7 @@
 //! Single steps of a Sentinel that watches one primary.
 
+mod failovers;
+
 use super::link::State;
 use super::*;
 use crate::resp::reply::Reply;
@@ -62,7 +64,7 @@ fn answer(sentinel: &mut Sentinel, link: LinkId, info: &str, now_ms: u64) -> Vec
     for asked in sentinel.links[&link].asked.clone() {
         let reply = match asked {
             Asked::Ping => Reply::Simple("PONG".to_owned()),
-            Asked::Info => Reply::Bulk(info.as_bytes().to_vec()),
+            Asked::Info { .. } => Reply::Bulk(info.as_bytes().to_vec()),
             Asked::Opinion { group, .. } => {
                 let epoch = sentinel.groups[&group].failover.epoch as i64;
                 Reply::Array(vec![Reply::Int(1), Reply::Bulk(OWN_ID.into()), Reply::Int(epoch)])
@@ -144,20 +146,6 @@ fn a_second_look_comes_before_a_node_is_put_right() {
         }
         assert_eq!(sent.iter().any(|word| word == "SLAVEOF"), !is_right_then, "{sent:?}");
     }
-}
-
-/// Its file said whom it followed.
-#[test]
-fn a_replica_that_was_handed_the_group_writes_that_down() {
-    let mut sentinel = watching(&["known-replica group 10.0.0.2 6379"]);
-    for (link, info) in [(PRIMARY, "role:master\r\n"), (REPLICA, "role:slave\r\n")] {
-        sentinel.handle(connected(link, Line::Commands), 1);
-        answer(&mut sentinel, link, info, 2);
-    }
-    assert_eq!(command(&mut sentinel, "SENTINEL FAILOVER group", 3, Disk::Works), "+OK\r\n");
-    answer(&mut sentinel, REPLICA, "role:slave\r\n", 4);
-    let sent = answer(&mut sentinel, REPLICA, "role:master\r\n", 5);
-    assert!(sent.iter().any(|word| word == "CONFIG"), "{sent:?}");
 }
 
 /// Asks for the vote in an epoch: to whom it has gone.
@@ -316,49 +304,6 @@ fn with_replica(more: &[&str]) -> Sentinel {
         answer(&mut sentinel, link, info, 2);
     }
     sentinel
-}
-
-#[test]
-fn a_hand_over_to_a_replica_that_stays_behind_is_called_off() {
-    let mut sentinel = with_replica(&["down-after-milliseconds group 1000"]);
-    command(&mut sentinel, "SENTINEL FAILOVER group", 2, Disk::Works);
-    let mut told = Vec::new();
-    for now_ms in (100..=10_100).step_by(100) {
-        sentinel.handle(Event::Woken, now_ms);
-        told.extend(sent(&mut sentinel, PRIMARY));
-        answer(&mut sentinel, PRIMARY, "role:master\r\n", now_ms);
-        answer(&mut sentinel, REPLICA, "role:slave\r\n", now_ms);
-    }
-    told.retain(|line| line != "PING" && line != "INFO");
-    assert_eq!(told, ["FAILOVER TO 10.0.0.2 6379 TIMEOUT 20000", "FAILOVER ABORT"]);
-    let failover = &sentinel.groups["group"].failover;
-    assert_eq!((failover.stage, failover.attempted_ms), (None, None));
-}
-
-#[test]
-fn only_a_forced_failover_goes_past_a_primary_that_refuses() {
-    for (words, promotes) in [("SENTINEL FAILOVER group", true), ("SENTINEL FAILOVER group COORDINATED", false)] {
-        let mut sentinel = with_replica(&[]);
-        command(&mut sentinel, words, 2, Disk::Works);
-        let reply = Reply::Error("NOPERM".to_owned());
-        sentinel.handle(Event::Replied { link: PRIMARY, line: Line::Commands, reply: &reply }, 3);
-        assert_eq!(sent(&mut sentinel, REPLICA).contains(&"SLAVEOF NO ONE".to_owned()), promotes, "{words}");
-        assert_eq!(sentinel.groups["group"].failover.stage.is_some(), promotes, "{words}");
-    }
-}
-
-#[test]
-fn only_a_forced_failover_goes_on_without_votes_and_in_an_epoch_of_its_own() {
-    let alone = |own: &str, other: &str, words: &str| {
-        let mut sentinel = with_replica(&[&format!("myid {own}"), &format!("known-sentinel group 10.0.1.1 1 {other}")]);
-        command(&mut sentinel, words, 2, Disk::Works);
-        let failover = &sentinel.groups["group"].failover;
-        failover.is_handing_over().then_some(failover.epoch)
-    };
-    assert_eq!(alone(OWN_ID, OTHER_ID, "SENTINEL FAILOVER group COORDINATED"), None);
-    // Both draw the same random numbers.
-    let forced = |own, other| alone(own, other, "SENTINEL FAILOVER group").expect("it goes on");
-    assert_ne!(forced(OWN_ID, OTHER_ID), forced(OTHER_ID, OWN_ID));
 }
 
 #[test]

@@ -1,0 +1,60 @@
+//! A node's place in a replication history, which makes the offsets of different nodes comparable.
+
+/// What INFO says in `master_replid`, `master_replid2` and the offsets that belong to them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// Empty for a node that reports none (Redis before 4.0). Such nodes count as one history.
+    pub id: String,
+    pub offset: u64,
+    /// The history that this one branched off at a promotion, and the offset of the branch.
+    pub parent: Option<(String, u64)>,
+}
+
+impl History {
+    /// The offset up to which this node has the stream of `reference`, which may have grown since it was reported.
+    /// `None` if the histories are unrelated.
+    pub fn shared_with(&self, reference: &History) -> Option<u64> {
+        let shared = self.parts(self.offset).flat_map(|(id, end)| {
+            reference.parts(u64::MAX).filter(move |(other, _)| *other == id).map(move |(_, other)| other.min(end))
+        });
+        shared.max()
+    }
+
+    /// Whether this node has every write that `other` had when it reported.
+    pub fn contains(&self, other: &History) -> bool {
+        self.parts(self.offset).any(|(id, end)| id == other.id && end >= other.offset)
+    }
+
+    /// The IDs with their last offsets; the current one ends at `end`.
+    fn parts(&self, end: u64) -> impl Iterator<Item = (&str, u64)> {
+        let parent = self.parent.as_ref().map(|(id, branch)| (id.as_str(), *branch));
+        std::iter::once((self.id.as_str(), end)).chain(parent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn history(id: &str, offset: u64, parent: Option<(&str, u64)>) -> History {
+        History { id: id.to_owned(), offset, parent: parent.map(|(id, branch)| (id.to_owned(), branch)) }
+    }
+
+    #[test]
+    fn only_the_common_part_of_two_histories_counts() {
+        let primary = history("b", 500, Some(("a", 100)));
+        let shared = |node: History| node.shared_with(&primary);
+        assert_eq!(shared(history("b", 700, Some(("a", 100)))), Some(700), "a replica with a later report");
+        assert_eq!(shared(history("c", 900, Some(("b", 300)))), Some(300), "a promoted replica");
+        assert_eq!(shared(history("a", 900, None)), Some(100), "the former primary");
+        assert_eq!(shared(history("d", 900, Some(("a", 50)))), Some(50), "a sibling");
+        assert_eq!(shared(history("x", 900, None)), None);
+    }
+
+    #[test]
+    fn a_branch_contains_what_came_before_it() {
+        let promoted = history("b", 500, Some(("a", 100)));
+        assert!(promoted.contains(&history("a", 100, None)));
+        assert!(!promoted.contains(&history("a", 101, None)));
+    }
+}

@@ -1,0 +1,121 @@
+//! A primary that restarts without its data. It answers as if it were healthy, and its replicas would copy the loss.
+//!
+//! Invariants
+//! - such a primary counts as down while a node that may be promoted still has the data
+//! - meanwhile only such a node is promoted, and no node is told to follow the primary
+
+use super::Sentinel;
+use super::group::Group;
+use super::history::History;
+use super::info::Role;
+use super::instance::Instance;
+use super::link::Link;
+
+/// How long after an empty restart the data is looked for on other nodes, which may be restarting too.
+const SEARCH_MS: u64 = 10_000;
+
+/// For how many `failover-timeout` periods a node with data is kept from copying an empty primary whose restart this
+/// Sentinel has not seen. A Sentinel that has seen it may have to wait two periods before it starts a failover.
+const DOUBT_PERIODS: u64 = 3;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Restart {
+    #[default]
+    None,
+    /// The node has restarted, and has not finished loading its files.
+    Loading,
+    Empty {
+        since_ms: u64,
+    },
+}
+
+impl Instance {
+    /// Updates `history` and `restart` from a new report.
+    pub(super) fn track_history(&mut self, is_rebooted: bool, now_ms: u64) {
+        if is_rebooted {
+            self.restart = Restart::Loading;
+        }
+        if self.report.is_loading {
+            return;
+        }
+        if self.role == Role::Replica {
+            self.restart = Restart::None;
+        } else if self.restart == Restart::Loading {
+            self.restart = if self.report.started_empty { Restart::Empty { since_ms: now_ms } } else { Restart::None };
+        }
+        if self.restart == Restart::None {
+            self.accept_history();
+        }
+    }
+
+    /// Takes the data that the node has now as its own, whatever a restart has lost.
+    pub(super) fn accept_history(&mut self) {
+        self.restart = Restart::None;
+        self.history = Some(self.report.history.clone());
+    }
+
+    pub(super) fn has_restarted_empty(&self) -> bool {
+        matches!(self.restart, Restart::Empty { .. })
+    }
+
+    /// Whether this node has data that `primary` lost in its restart, and may be promoted.
+    pub(super) fn has_data_lost_by(&self, primary: &Instance) -> bool {
+        let report = &self.report;
+        let is_related = |lost: &History| report.history.shared_with(lost).is_some();
+        let has_more = report.has_keys == Some(true)
+            && primary.history.as_ref().is_some_and(is_related)
+            && !primary.report.history.contains(&report.history);
+        (report.refuses_sync || has_more) && self.down_since.is_none() && !report.is_loading && self.priority != Some(0)
+    }
+}
+
+impl Group {
+    /// Whether the primary has restarted empty, and another node still has its data.
+    pub(super) fn has_primary_lost_data(&self) -> bool {
+        self.primary.has_restarted_empty() && self.replicas.values().any(|node| node.has_data_lost_by(&self.primary))
+    }
+}
+
+impl Sentinel {
+    /// A replica that refuses to copy the primary proves an empty restart, also one that this Sentinel has missed.
+    pub(super) fn note_refused_sync(&mut self, group: &mut Group, name: &str) {
+        let (replica, primary) = (&group.replicas[name], &group.primary);
+        if !replica.report.refuses_sync || primary.has_restarted_empty() || !replica.has_data_lost_by(primary) {
+            return;
+        }
+        let follows = replica.report.primary.as_ref().is_some_and(|of| self.names.same(of, &primary.address));
+        // It may know the primary by another address.
+        if follows || would_be_emptied(replica, primary) {
+            group.primary.history = Some(replica.report.history.clone());
+            group.primary.restart = Restart::Empty { since_ms: self.clock.now_ms };
+        }
+    }
+
+    /// Accepts the new history of a restarted primary when no node has the old data.
+    pub(super) fn tend_restart(&mut self, group: &mut Group) {
+        if let Restart::Empty { since_ms } = group.primary.restart
+            && self.clock.is_due(since_ms + SEARCH_MS)
+            && !group.has_primary_lost_data()
+        {
+            group.primary.accept_history();
+        }
+    }
+
+    /// Whether other nodes may be told to copy `primary`: the process that answers now has reported, with its data.
+    pub(super) fn may_be_copied(&self, primary: &Instance) -> bool {
+        let is_current = |link: &Link| link.up_since().is_some_and(|since_ms| primary.info_ms >= Some(since_ms));
+        self.links.get(&primary.link).is_some_and(is_current) && primary.restart == Restart::None
+    }
+
+    /// Whether telling `node` to follow the primary has to wait, because it may have the only copy of the data.
+    pub(super) fn may_have_only_copy(&self, group: &Group, node: &Instance) -> bool {
+        let until_ms = node.follows_since + DOUBT_PERIODS * group.settings.failover_timeout_ms;
+        would_be_emptied(node, &group.primary) && self.clock.now_ms < until_ms
+    }
+}
+
+fn would_be_emptied(node: &Instance, primary: &Instance) -> bool {
+    node.report.has_keys == Some(true)
+        && primary.report.has_keys == Some(false)
+        && node.report.history.shared_with(&primary.report.history).is_none()
+}

@@ -1,0 +1,243 @@
+//! The choice of the node that becomes the primary.
+//!
+//! Invariants
+//! - an unplanned failover ranks by reports that were asked for after the election, as long as any arrives
+//! - offsets are compared only within the primary's history
+//! - a node that is loading is never chosen; one in a full sync or with another history only if there is no other
+
+use std::cmp::Reverse;
+
+use super::failover::Stage;
+use super::group::Group;
+use super::history::History;
+use super::info::Role;
+use super::instance::{Instance, Kind};
+use super::planned::Request;
+use super::{Level, Sentinel};
+
+/// The priority of a replica that reports none.
+pub(super) const DEFAULT_PRIORITY: u64 = 100;
+
+/// How long the leader waits for the report of a replica that is not known to be down.
+const REPORT_WAIT_MS: u64 = 5000;
+
+/// What a node's data is worth, best first. It counts before `replica-priority`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    /// It has been promoted with all that any replica has, and clients may have written to it since.
+    TookOver,
+    Follows,
+    /// Its data is about to be replaced.
+    Syncing,
+    Unrelated,
+    Empty,
+}
+
+struct Candidate<'a> {
+    node: &'a Instance,
+    standing: Standing,
+    /// How much of the primary's history it has.
+    shared: u64,
+}
+
+impl Sentinel {
+    pub(super) fn select(&mut self, group: &mut Group) {
+        let request = group.failover.request;
+        let is_needed = match request {
+            None => group.primary.down_since.is_some(),
+            Some(Request::Forced) => true,
+            Some(Request::Planned) => self.is_primary_lost(group),
+            Some(Request::Coordinated) => false,
+        };
+        if is_needed {
+            self.select_replacement(group);
+        } else if request.is_some() {
+            self.select_for_hand_over(group);
+        } else {
+            self.tell(Level::Warning, "-failover-abort-master-is-back", group, &group.primary, "");
+            self.abort(group);
+            group.failover.attempted_ms = None;
+        }
+    }
+
+    /// Chooses the node with the most data, without the primary's help.
+    fn select_replacement(&mut self, group: &mut Group) {
+        let since = group.failover.stage_since;
+        let is_primary_awaited = group.primary.role == Role::Replica && self.is_report_awaited(group, &group.primary);
+        let is_awaited = is_primary_awaited || group.replicas.values().any(|node| self.is_report_awaited(group, node));
+        if is_awaited && !self.clock.is_due(since + REPORT_WAIT_MS) {
+            return;
+        }
+        let best = self.best_candidate(group, |_| true);
+        if self.keeps_primary(group, best.as_ref()) {
+            return self.restore_primary(group);
+        }
+        let is_sound = best.as_ref().is_some_and(|best| best.standing <= Standing::Follows);
+        let name = best.map(|best| best.node.name.clone());
+        let is_loading =
+            |node: &Instance| node.report.is_loading && node.down_since.is_none() && node.priority != Some(0);
+        let waits = !is_sound
+            && (name.is_none() || group.failover.request != Some(Request::Forced))
+            && group.replicas.values().any(is_loading);
+        if waits && !self.clock.is_due(since + group.settings.failover_timeout_ms) {
+            return;
+        }
+        match name {
+            Some(name) => self.choose(group, name),
+            None => self.abort_without_replica(group),
+        }
+    }
+
+    pub(super) fn choose(&mut self, group: &mut Group, name: String) {
+        if let Some(replica) = group.replicas.get_mut(&name) {
+            replica.is_promoted = true;
+            replica.accept_history();
+        }
+        group.failover.promoted = Some(name.clone());
+        group.failover.course.selected_ms = self.clock.now_ms;
+        self.tell(Level::Warning, "+selected-slave", group, &group.replicas[&name], "");
+        self.enter(group, Stage::SendReplicaOfNoOne);
+        self.tell(Level::Notice, "+failover-state-send-slaveof-noone", group, &group.replicas[&name], "");
+    }
+
+    pub(super) fn abort_without_replica(&mut self, group: &mut Group) {
+        self.tell(Level::Warning, "-failover-abort-no-good-slave", group, &group.primary, "");
+        self.abort(group);
+    }
+
+    /// Whether the node has still to answer the INFO of this step, and may do so.
+    pub(super) fn is_report_awaited(&self, group: &Group, node: &Instance) -> bool {
+        let may_answer = self.links.get(&node.link).is_some_and(|link| link.refused_since.is_none() && !link.is_busy);
+        // A primary is also down for having the wrong role.
+        let is_there = node.down_since.is_none() || node.kind == Kind::Primary && self.answers(node);
+        may_answer && is_there && !self.has_reported(group, node)
+    }
+
+    /// Whether the node's report was asked for in this step of the failover, and its process is still connected.
+    pub(super) fn has_reported(&self, group: &Group, node: &Instance) -> bool {
+        let up_since = self.links.get(&node.link).and_then(|link| link.up_since());
+        node.report_number > group.failover.infos_before && up_since.is_some_and(|since| node.info_ms >= Some(since))
+    }
+
+    fn answers(&self, node: &Instance) -> bool {
+        self.links.get(&node.link).is_some_and(|link| {
+            link.is_up() && !link.is_busy && self.clock.now_ms - link.good_ms <= 5 * self.periods.ping_ms
+        })
+    }
+
+    /// Whether a replica may be promoted, now or when it has finished loading.
+    pub(super) fn has_candidate(&self, group: &Group) -> bool {
+        group.replicas.values().any(|node| self.is_eligible(group, node))
+    }
+
+    /// The best replica that receives the stream of the primary.
+    pub(super) fn best_connected_replica(&self, group: &Group) -> Option<String> {
+        let best = self.best_candidate(group, |node| node.role == Role::Replica && node.report.link_up)?;
+        (best.standing == Standing::Follows).then(|| best.node.name.clone())
+    }
+
+    fn is_eligible(&self, group: &Group, node: &Instance) -> bool {
+        let (now_ms, primary) = (self.clock.now_ms, &group.primary);
+        let has_data = if group.has_primary_lost_data() {
+            node.has_data_lost_by(primary)
+        } else {
+            let primary_down_ms = primary.down_since.map_or(0, |since| now_ms - since);
+            node.report.link_down_ms <= primary_down_ms + 10 * group.settings.down_after_ms
+        };
+        let info_ms = if primary.down_since.is_some() { 5 * self.periods.ping_ms } else { 3 * self.periods.info_ms };
+        has_data
+            && self.answers(node)
+            && node.down_since.is_none()
+            && node.priority != Some(0)
+            && node.info_ms.is_some_and(|at_ms| now_ms - at_ms <= info_ms)
+    }
+
+    /// Ranks by standing, then by priority, then by offset, then by run ID.
+    fn best_candidate<'a>(&self, group: &'a Group, is_wanted: impl Fn(&Instance) -> bool) -> Option<Candidate<'a>> {
+        let is_good = |node: &&Instance| self.is_eligible(group, node) && !node.report.is_loading && is_wanted(node);
+        let nodes: Vec<&Instance> = group.replicas.values().filter(is_good).collect();
+        let reference = self.reference_history(group, &nodes)?;
+        let shared = |node: &Instance| node.report.history.shared_with(reference);
+        let most = nodes.iter().filter_map(|node| shared(node)).max();
+        let candidates = nodes.iter().map(|&node| {
+            let standing = match shared(node) {
+                None if node.report.has_keys == Some(false) => Standing::Empty,
+                None => Standing::Unrelated,
+                Some(_) if node.report.is_syncing => Standing::Syncing,
+                shared if node.role == Role::Primary && shared == most => Standing::TookOver,
+                Some(_) => Standing::Follows,
+            };
+            Candidate { node, standing, shared: shared(node).unwrap_or(0) }
+        });
+        candidates.min_by_key(|&Candidate { node, standing, shared }| {
+            let is_stale = !self.has_reported(group, node);
+            let priority = node.priority.unwrap_or(DEFAULT_PRIORITY);
+            let offsets = Reverse((shared, node.report.history.offset));
+            (
+                standing.max(Standing::Follows),
+                is_stale,
+                standing,
+                priority,
+                offsets,
+                node.run_id.is_none(),
+                &node.run_id,
+            )
+        })
+    }
+
+    /// The history of the primary. If it is unknown, or none of `nodes` shares it, that of the furthest replica.
+    fn reference_history<'a>(&self, group: &'a Group, nodes: &[&'a Instance]) -> Option<&'a History> {
+        let is_shared = |known: &&History| nodes.iter().any(|node| node.report.history.shared_with(known).is_some());
+        let furthest = || {
+            let progress = |node: &&&Instance| {
+                let report = &node.report;
+                let follows = report.primary.as_ref().is_some_and(|of| self.names.same(of, &group.primary.address));
+                (report.has_keys != Some(false), follows, report.history.offset)
+            };
+            nodes.iter().max_by_key(progress).map(|node| &node.report.history)
+        };
+        group.primary.history.as_ref().filter(is_shared).or_else(furthest)
+    }
+
+    /// Whether the primary has lost its role without a successor, as in an interrupted hand-over, and no replica has
+    /// more data.
+    fn keeps_primary(&self, group: &Group, best: Option<&Candidate<'_>>) -> bool {
+        let Group { primary, replicas, failover, .. } = group;
+        let report = &primary.report;
+        let was_handing_over = self.is_fenced(primary) || report.is_failing_over;
+        // Its link is also down during a full sync with a healthy primary.
+        let follows_no_primary = replicas.values().any(|node| {
+            let is_followed = report.primary.as_ref().is_some_and(|of| self.names.same(&node.address, of));
+            is_followed && (node.down_since.is_some() || node.role == Role::Replica)
+        });
+        let is_better = |best: &Candidate<'_>| {
+            let has_more = best.node.role == Role::Primary || best.node.report.history.offset > report.history.offset;
+            best.standing <= Standing::Syncing && best.shared >= report.history.offset && has_more
+        };
+        let is_empty = report.has_keys == Some(false) && best.is_some_and(|best| best.standing > Standing::Syncing);
+        failover.request != Some(Request::Forced)
+            && failover.epoch > group.config_epoch
+            && primary.role == Role::Replica
+            && self.has_reported(group, primary)
+            && (was_handing_over || follows_no_primary && !report.link_up && primary.priority != Some(0))
+            && !report.is_loading
+            && !is_empty
+            && !best.is_some_and(is_better)
+    }
+
+    /// Gives the primary its role back.
+    fn restore_primary(&mut self, group: &mut Group) {
+        if self.send_replica_of(&group.settings, &group.primary, None) {
+            // A Sentinel that is away may know of a failover to another node. The later epoch keeps it from undoing this.
+            group.config_epoch = group.failover.epoch;
+            self.unsaved = true;
+            self.tell(Level::Warning, "+convert-to-master", group, &group.primary, "");
+            self.announce(group);
+            self.ask_info(&group.settings, &mut group.primary);
+            // Not down any more while the answer is on its way, and no reason to delay the next failover.
+            group.primary.role_since = self.clock.now_ms;
+            group.failover.attempted_ms = None;
+        }
+        self.abort(group);
+    }
+}

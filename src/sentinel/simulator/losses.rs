@@ -1,0 +1,160 @@
+//! Histories in which no acknowledged write may be lost, with the leader dying at every step.
+
+use super::node::Support;
+use super::world::World;
+use super::{each_seed, settle};
+use crate::keyspace::Dice;
+
+/// A group with some data, on a network that is too quick for a healthy primary to be found down.
+fn calm_world(seed: u64, support: Support) -> World {
+    let mut world = World::new(&mut Dice::new(seed));
+    world.delay_ms = world.delay_ms.min(5);
+    world.nodes.iter_mut().for_each(|node| node.support = support);
+    world.run_until(3_000);
+    world
+}
+
+/// Runs a scenario once for each command that a leader sends in it, with the leader dying instead of sending it, and
+/// once without a death. The scenario returns the writes that have to survive.
+fn with_leader_dying_at_every_step(support: Support, scenario: impl Fn(&mut World) -> Vec<u64>) {
+    for step in 0.. {
+        let seed = u64::from(step) + 1;
+        let mut world = calm_world(seed, support);
+        world.leader_dies_in = Some(step);
+        let kept = scenario(&mut world);
+        let has_died = world.leader_dies_in.take().is_none();
+        let context = format!("{support:?}, leader dead at step {step}");
+        settle(&mut world, &context);
+        world.assert_has(&kept, &context);
+        world.heal();
+        settle(&mut world, &context);
+        world.assert_has(&kept, &context);
+        if !has_died {
+            return assert!(step > 3, "the scenario has no failover\n{}", world.describe());
+        }
+    }
+}
+
+#[test]
+fn a_hand_over_loses_nothing_whenever_its_leader_dies() {
+    for support in Support::ALL {
+        with_leader_dying_at_every_step(support, |world| {
+            (1..world.nodes.len()).for_each(|number| world.lag(number, 300));
+            world.ask_for_failover(0, &[]);
+            world.run_for(8_000);
+            world.acknowledged.clone()
+        });
+    }
+}
+
+#[test]
+fn a_hand_over_succeeds_on_every_kind_of_primary() {
+    for support in Support::ALL {
+        let mut world = calm_world(1, support);
+        // It drops its replicas with whatever they lack.
+        world.clients_write = support != Support::Ancient;
+        world.run_for(100);
+        world.ask_for_failover(0, &[]);
+        world.run_for(2_000);
+        assert!(world.is_well() && world.primary() != Some(0), "{support:?}\n{}", world.describe());
+        world.assert_has(&world.acknowledged, "after the hand-over");
+    }
+}
+
+#[test]
+fn a_hand_over_that_waits_makes_no_sentinel_find_the_primary_down() {
+    for (seed, support) in (1..=8).zip([Support::Failover, Support::Pause].into_iter().cycle()) {
+        let mut world = calm_world(seed, support);
+        (1..world.nodes.len()).for_each(|number| world.lag(number, 10_000));
+        world.run_for(100);
+        world.ask_for_failover(0, &[]);
+        world.run_for(6_000);
+        assert_eq!((world.primary(), world.primary_downs), (Some(0), 0), "{support:?}\n{}", world.describe());
+    }
+}
+
+#[test]
+fn the_furthest_replica_takes_over_whenever_the_leader_dies() {
+    with_leader_dying_at_every_step(Support::Failover, |world| {
+        (2..world.nodes.len()).for_each(|number| world.lag(number, 2_000));
+        world.run_for(1_000);
+        world.end_node(0);
+        let replicated = world.nodes[1].data.clone();
+        world.run_for(8_000);
+        replicated
+    });
+}
+
+#[test]
+fn an_empty_restart_loses_no_replicated_write_whenever_the_leader_dies() {
+    with_leader_dying_at_every_step(Support::Failover, |world| {
+        // Only the first replica keeps its data for long.
+        world.nodes[2..].iter_mut().for_each(|node| node.guards_data = false);
+        world.sync_ms = 0;
+        let replicated = world.nodes[1].data.clone();
+        world.restart_empty(0);
+        world.run_for(8_000);
+        replicated
+    });
+}
+
+/// Redis waits five seconds before it sends a snapshot.
+#[test]
+fn replicas_that_would_copy_an_empty_primary_are_promoted_in_time() {
+    for seed in 1..=5 {
+        let mut world = calm_world(seed, Support::Failover);
+        world.nodes.iter_mut().for_each(|node| node.guards_data = false);
+        world.sync_ms = 5_000;
+        let replicated = world.nodes[1].data.clone();
+        world.restart_empty(0);
+        world.run_for(4_000);
+        settle(&mut world, "no failover");
+        world.assert_has(&replicated, "after the restart");
+    }
+}
+
+#[test]
+fn a_replica_that_is_loading_takes_over_when_it_has_finished() {
+    let mut world = calm_world(1, Support::Failover);
+    (2..world.nodes.len()).for_each(|number| world.end_node(number));
+    world.restart_empty(1);
+    let mut snapshot = Vec::new();
+    while !world.nodes[1].is_loading() {
+        snapshot.clone_from(&world.nodes[0].data);
+        world.run_for(10);
+    }
+    world.end_node(0);
+    world.run_for(3_000);
+    world.assert_has(&snapshot, "after the load");
+}
+
+/// The primary stays healthy. Replicas lag, restart and sync; operators ask any Sentinel at any time; leaders die.
+#[test]
+fn no_planned_operation_loses_an_acknowledged_write() {
+    each_seed(4, |seed| {
+        let mut dice = Dice::new(seed);
+        let mut world = calm_world(seed, Support::ALL[dice.below(Support::ALL.len())]);
+        let (nodes, sentinels) = (world.nodes.len(), world.sentinels.len());
+        for _ in 0..20 {
+            let number = dice.below(nodes);
+            let is_spare = world.is_spare(number);
+            match dice.below(12) {
+                0..=3 => world.ask_for_failover(dice.below(sentinels), &[]),
+                4 => world.ask_for_failover(dice.below(sentinels), &["COORDINATED"]),
+                5 | 6 => world.lag(number, dice.below(5_000) as u64),
+                7 if is_spare => world.restart_empty(number),
+                8 if is_spare => world.end_node(number),
+                9 => world.leader_dies_in = Some(dice.below(30) as u32),
+                10 => world.restart_sentinel(dice.below(sentinels)),
+                _ => world.heal(),
+            }
+            let longest_ms = [20, 200, 3_000][dice.below(3)];
+            world.run_for(dice.below(longest_ms) as u64);
+        }
+        world.heal();
+        // Lets the last operation begin.
+        world.run_for(1_000);
+        settle(&mut world, "no agreement");
+        world.assert_has(&world.acknowledged, "at the end");
+    });
+}
