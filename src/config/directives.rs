@@ -360,6 +360,8 @@ directives! {
     auto_aof_rewrite_min_size: u64 = ("auto-aof-rewrite-min-size", [], SIZE, "64mb", Runtime, Persistence),
     /// Whether a node starts from an append-only file whose end is torn, without that end.
     aof_load_truncated: bool = ("aof-load-truncated", [], Kind::YesNo, "yes", Runtime, Persistence),
+    /// Whether a node starts from an append-only file with commands that fail here, without their writes.
+    aof_load_skip_failed: bool = ("aof-load-skip-failed", [], Kind::YesNo, "no", Runtime, Persistence),
     /// Whether times are noted in the append-only file, so that it can be cut back to one of them.
     aof_timestamp_enabled: bool = ("aof-timestamp-enabled", [], Kind::YesNo, "no", Runtime, Persistence),
 

@@ -156,14 +156,19 @@ impl AofWriter {
 
     /// Ends it, once the rest of the stream is written and synced; the next one begins behind that.
     pub fn end(mut self, stream: &Stream) -> JoinHandle<()> {
+        self.append_rest(stream);
+        self.close();
+        self.threads.end()
+    }
+
+    /// Hands over all that the file lacks of the stream. Only before [`Self::end`] or [`Self::suspend`].
+    pub fn append_rest(&mut self, stream: &Stream) {
         if let Some(backlog) = stream.bytes().filter(|_| self.is_whole && self.repair == Repair::None) {
             let mut out = Out::default();
             backlog.read(self.given, usize::MAX, &mut out);
             self.give(Job::Append { note: Vec::new(), out, at: stream.offset(), sync: Sync::Yes });
             (self.given, self.whole_end) = (stream.offset(), stream.offset());
-            self.close();
         }
-        self.threads.end()
     }
 
     /// Marks the end of what this node has appended, unless the file cannot take a note now. Appending may resume afterwards.

@@ -43,17 +43,6 @@ pub fn remove_base(folder: &str, file: &str) {
     }
 }
 
-/// Removes the unfinished replacements `<path>-<pid>-<n>.tmp` of a file whose [`Lock`] the caller holds.
-pub fn remove_replacements(path: &Path) {
-    let (Some(folder), Some(file)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else { return };
-    for name in file_names(folder) {
-        let numbers = name.strip_prefix(file).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(".tmp"));
-        if numbers.is_some_and(|numbers| is_numbers(numbers) && numbers.matches('-').count() == 1) {
-            remove(&folder.join(name));
-        }
-    }
-}
-
 fn is_numbers(text: &str) -> bool {
     text.split(['-', '.']).all(|number| number.parse::<u64>().is_ok())
 }

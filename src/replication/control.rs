@@ -33,9 +33,10 @@ impl Replication {
             Control::ShutDown { how, answer } => self.shut_down(io, how, Some(answer)),
             Control::Save { order, answer } => self.on_save(io, order, answer),
             Control::SaveNow { reloads, answer } => self.save_now(io, reloads, answer),
-            Control::Emptied => self.save_emptiness(io),
-            Control::MayLog(answer) => {
-                let result = self.prepare_log();
+            Control::Emptied { changes, answer } => self.save_after_flushall(io, changes, answer),
+            Control::SyncLog { number, answer } => self.sync_log(io, number, answer),
+            Control::MayLog { dir, answer } => {
+                let result = self.prepare_log(&dir);
                 answer.send(io, result);
             }
             Control::AbortShutdown(answer) => {

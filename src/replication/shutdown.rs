@@ -236,6 +236,7 @@ impl Replication {
             self.release_stream(io);
         }
         self.primary.machine.stay();
+        self.resume_sync(io);
         if let Some(cluster) = &mut self.cluster {
             cluster.stay();
         }

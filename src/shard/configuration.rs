@@ -110,11 +110,11 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
             }
             () => None,
         };
-        if is_changed("appendonly") && new.appendonly {
-            let may_log = ask_replication(&core, Control::MayLog);
+        if let Some(name) = ["appendonly", "dir"].into_iter().find(|name| new.appendonly && is_changed(name)) {
+            let may_log = ask_replication(&core, |answer| Control::MayLog { dir: new.dir.clone(), answer });
             may_log.await.unwrap_or_else(|| Err(ENDING.to_owned())).map_err(|error| {
                 warn!("Unable to turn on AOF: {error}");
-                failure("appendonly", "Unable to turn on AOF. Check server logs.")
+                failure(name, "Unable to turn on AOF. Check server logs.")
             })?;
         }
         // Late, as keys may be evicted for their memory.

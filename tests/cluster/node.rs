@@ -55,8 +55,9 @@ fn a_table_that_cannot_be_saved_is_saved_later() {
     let mut node = start_node(Basalt(1), &[]);
     let file = node.server().dir().join("nodes.conf");
     fs::remove_file(&file).and_then(|()| fs::create_dir(&file)).expect("something in its way");
-    node.conn().ok("CLUSTER ADDSLOTS 77");
-    assert!(node.conn().cmd("CLUSTER SAVECONFIG").text().starts_with("ERR error saving"));
+    for line in ["CLUSTER ADDSLOTS 77", "CLUSTER SAVECONFIG"] {
+        assert!(node.conn().cmd(line).text().starts_with("ERR error saving"), "{line}");
+    }
     fs::remove_dir(&file).expect("it is there");
     wait_until("the node has tried again", || file.exists());
     node.restart();

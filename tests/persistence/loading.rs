@@ -76,10 +76,11 @@ fn a_torn_tail_is_cut_at_the_last_whole_command() {
 fn damage_before_the_end_is_not_taken_for_a_torn_tail() {
     let set = command("SET a 1");
     let select = [format!("#REPL:{ID}:0:99\r\n").into_bytes(), command("SELECT 99")].concat();
-    for damage in [vec![0; 512], b"DEL a\r\n".to_vec(), vec![b'#'; 2000], select] {
+    let malformed = [vec![0; 512], b"DEL a\r\n".to_vec(), vec![b'#'; 2000]].map(|damage| (damage, "Bad file format"));
+    for (damage, cause) in malformed.into_iter().chain([(select, "beyond 'databases'")]) {
         for before in [&set[..], b""] {
             let log = start(INCREMENT, &[before, &damage, &set].concat()).err().expect("it is refused");
-            assert!(log.contains("Bad file format") && log.contains(&format!("at byte {},", before.len())), "{log}");
+            assert!(log.contains(cause) && log.contains(&format!("at byte {},", before.len())), "{log}");
         }
     }
     assert!(start(DUMP, b"").err().expect("it is refused").contains("0 bytes"));

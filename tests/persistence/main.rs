@@ -17,8 +17,10 @@ mod faults;
 mod files;
 mod functions;
 mod loading;
+mod promises;
 mod restart;
 mod turns;
+mod unloadable;
 
 use common::{Node, Reply, wait_until};
 

@@ -267,9 +267,10 @@ impl ClusterSide {
                 || held.awaits_role && self.is_changing_role)
         };
         for held in self.replies.extract_if(.., is_ready) {
-            let failure = self.file.error().filter(|_| held.only_saves);
+            let failure = self.file.error().filter(|_| held.only_saves || held.awaits_disk && held.reply.is_ok());
+            let effect = if held.only_saves { "" } else { ". The command took effect, but a restart would undo it" };
             let failure =
-                failure.map(|error| Error::with(format!("ERR error saving the cluster node config: {error}")));
+                failure.map(|error| Error::with(format!("ERR error saving the cluster node config: {error}{effect}")));
             held.answer.send(io, failure.map_or(held.reply, Err));
         }
     }

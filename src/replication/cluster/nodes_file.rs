@@ -12,7 +12,7 @@ use std::{fs, io};
 use tracing::{info, warn};
 
 use crate::config;
-use crate::persistence::{Lock, leftovers};
+use crate::persistence::Lock;
 use crate::runtime::{Signal, Worker};
 use crate::shard::ShardIo;
 
@@ -39,7 +39,6 @@ impl NodesFile {
         let path = path::absolute(name).map_err(unusable)?;
         let lock = Lock::take(&path)
             .map_err(|error| format!("{error} (Each node needs a writable 'cluster-config-file' of its own.)"))?;
-        leftovers::remove_replacements(&path);
         let text = match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             text => Some(text.map_err(unusable)?).filter(|text| !text.is_empty()),

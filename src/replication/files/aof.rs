@@ -4,22 +4,29 @@ use std::path::Path;
 
 use tracing::{info, warn};
 
-use super::{Replication, names};
+use super::{Purpose, Replication, names};
 use crate::base::clock;
 use crate::config::AppendFsync;
 use crate::persistence::AofWriter;
 use crate::persistence::aof_threads::Outcome;
+use crate::persistence::schedule::Retry;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
 impl Replication {
-    /// `appendonly` or `dir` may have changed.
+    /// `appendonly`, `dbfilename` or `dir` may have changed.
     pub fn configure_files(&mut self, io: &mut ShardIo) {
         if self.files.restore.is_some() {
             return; // it looks again at its end
         }
-        if self.files.folder != self.config.dir {
+        let has_moved = self.files.folder != self.config.dir;
+        if has_moved {
             self.leave_folder(io);
+        }
+        if has_moved || self.files.snapshot_name != self.config.dbfilename && self.files.saving.is_none() {
+            self.files.snapshot_name.clone_from(&self.config.dbfilename);
+            let (snapshot, folder) = (Path::new(&self.config.dbfilename), Path::new(&self.config.appenddirname));
+            self.files.locks.retain(|lock| lock.is_of(snapshot) || lock.is_of(folder));
         }
         self.files.rewrites_only &= !self.config.appendonly;
         match (self.config.appendonly, &self.files.log) {
@@ -40,9 +47,17 @@ impl Replication {
         if self.files.log.is_some() {
             info!("The append-only file begins anew in {}", self.config.dir.display());
         }
+        let whole_log = self.files.log.as_ref().filter(|log| log.is_whole);
+        self.files.moving = whole_log.map(|log| log.synced_number).or(self.files.moving);
+        // What a client was promised is begun again in the new folder.
+        match self.files.saving.as_ref().map(|saving| saving.purpose) {
+            Some(Purpose::Rdb) => self.files.save_waits = true,
+            Some(Purpose::Base) => self.files.rewrite_waits = true,
+            Some(Purpose::Reload) | None => {}
+        }
         self.end_log(io, "'dir' was changed");
         self.give_up_saving(io, "'dir' was changed");
-        self.files.locks.clear();
+        self.files.rewrite_retry = Retry::default();
         self.files.folder.clone_from(&self.config.dir);
     }
 
@@ -86,6 +101,10 @@ impl Replication {
             self.give_up_saving(io, "the data are replaced by those of the master");
         }
         if let Some(log) = &mut self.files.log {
+            // If the synchronisation fails, the file is the only copy of the old data.
+            if self.replica.is_synchronising() {
+                log.append_rest(self.primary.machine.stream());
+            }
             log.suspend();
         }
         self.follow_log(io);
@@ -95,12 +114,18 @@ impl Replication {
     pub fn pump_log(&mut self, io: &mut ShardIo) {
         let ends = self.files.when_saved.is_some();
         let closes = ends && self.has_last_writes();
-        let saves = self.files.saving.is_some();
+        let (saves, awaits_data) = (self.files.saving.is_some(), self.awaits_data());
+        if self.files.moving.is_some() && (awaits_data || self.files.log.as_ref().is_none_or(|log| log.is_whole)) {
+            self.files.moving = None;
+        }
+        self.answer_log_waits(io);
         let stream = self.primary.machine.stream();
         let is_done = match &mut self.files.log {
             Some(log) => {
                 let policy = match self.config.appendfsync {
-                    _ if ends || self.migrations.awaits_disk() => AppendFsync::Always,
+                    _ if ends || self.migrations.awaits_disk() || !self.files.log_waits.is_empty() => {
+                        AppendFsync::Always
+                    }
                     AppendFsync::Everysec if saves && self.config.no_appendfsync_on_rewrite => AppendFsync::No,
                     policy => policy,
                 };
@@ -110,7 +135,7 @@ impl Replication {
                     log.close();
                 }
                 // Without its first base it tells nothing; that of a replica which gets other data can wait.
-                let is_whole = log.is_whole || self.replica.is_synchronising();
+                let is_whole = log.is_whole || awaits_data;
                 (is_whole || log.failed.is_some()) && log.is_at_rest(stream)
             }
             None => true,
@@ -140,8 +165,8 @@ impl Replication {
 
     /// Tells cores which batches are on disk. Also on a replica, whose first write after a promotion has to wait like any other.
     fn release_replies(&self, io: &mut ShardIo) {
-        let holds = self.files.log.as_ref().filter(|log| log.is_whole && self.config.syncs_always());
-        let below = holds.map_or(u64::MAX, |log| log.synced_number);
+        let synced = self.files.log.as_ref().filter(|log| log.is_whole).map(|log| log.synced_number);
+        let below = synced.or(self.files.moving).filter(|_| self.config.syncs_always()).unwrap_or(u64::MAX);
         for shard in self.shared.set_on_disk(below, io.shards()) {
             io.post(shard, Message::order(Order::MoreIsOnDisk));
         }
@@ -152,6 +177,7 @@ impl Replication {
         if let Some(signal) = &self.files.signal {
             signal.take();
         }
+        self.on_emptying(io);
         self.on_snapshot_file(io);
         let done = self.files.log.as_mut().map(AofWriter::done).unwrap_or_default();
         for done in done {

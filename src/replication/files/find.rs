@@ -1,16 +1,18 @@
 //! Which files a node starts from. Runs before the executors do.
 
 use std::collections::VecDeque;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use tracing::{info, warn};
 
 use super::{Names, names};
 use crate::config::Config;
-use crate::persistence::{Annotation, AppendOnly, Disk, Kind, Lock, Part};
+use crate::persistence::append_only::manifest_name;
+use crate::persistence::manifest::Manifest;
+use crate::persistence::{Annotation, AppendOnly, Disk, Kind, Lock, Part, leftovers, side_files};
 use crate::rdb::StreamPosition;
 use crate::snapshot::SnapshotHeader;
 use crate::snapshot::assembly::empty_rdb;
@@ -53,14 +55,30 @@ pub fn find(config: &Config, id: &str) -> Result<Found, String> {
         }
     }
     let names = names(config);
+    leftovers::remove_snapshots(Path::new("."), found.locks.iter().find_map(Lock::killed_pid));
+    // Before opening, which may write a manifest.
+    let (snapshot_time, log_time) = (modified(snapshot), log_modified(&names));
     if config.appendonly {
         found.files = AppendOnly::open(Disk::here(), &names.folder, &names.file).map_err(|error| error.to_string())?;
         if let Some(files) = &found.files {
+            if snapshot_time > log_time {
+                keep_newer_snapshot(snapshot, &names)?;
+            }
             found.parts = files.parts().into();
             return Ok(found);
         }
+    } else {
+        leftovers::remove_base(&names.folder, &names.file);
+        if log_time > snapshot_time {
+            warn!(
+                "The append-only file in {} may have writes that {} lacks, but is not loaded because 'appendonly' is no. \
+                 To load it, start with 'appendonly yes'.",
+                names.folder,
+                snapshot.display()
+            );
+        }
     }
-    match std::fs::metadata(snapshot) {
+    match fs::metadata(snapshot) {
         Ok(file) if file.len() > 0 => {
             if config.appendonly {
                 let files = begin_from(snapshot, &names)?;
@@ -87,6 +105,42 @@ pub fn find(config: &Config, id: &str) -> Result<Found, String> {
     Ok(found)
 }
 
+fn modified(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).and_then(|file| file.modified()).ok()
+}
+
+/// When the append-only file was last known to be current. Saving a snapshot beside it updates its manifest's time.
+fn log_modified(names: &Names) -> Option<SystemTime> {
+    let path = PathBuf::from(manifest_name(&names.folder, &names.file));
+    let Some(manifest) = fs::read(&path).ok().and_then(|text| Manifest::parse(&text).ok()) else {
+        return modified(Path::new(&names.file));
+    };
+    let parts = manifest.base.iter().chain(&manifest.increments);
+    parts.map(|part| modified(&path.with_file_name(&part.name))).chain([modified(&path)]).max().flatten()
+}
+
+/// Handles a snapshot that is newer than the append-only file. File times cannot prove which of the two has the right
+/// data, so the configuration decides, and the snapshot is kept out of the way of the next save.
+fn keep_newer_snapshot(snapshot: &Path, names: &Names) -> Result<(), String> {
+    let (name, folder) = (snapshot.display(), &names.folder);
+    if !snapshot.is_file() {
+        return Ok(());
+    }
+    let side = side_files::keep_whole(snapshot, "not-loaded").map_err(|error| {
+        format!(
+            "{name} is newer than the append-only file and cannot be kept in a side file: {error}. Move either {name} \
+             or {folder} away."
+        )
+    })?;
+    let side = side.display();
+    warn!(
+        "{name} is newer than the append-only file, which is loaded because 'appendonly' is yes. If the node ran with \
+         'appendonly no' meanwhile, those writes are missing. The snapshot is kept as {side}. To start from it: stop \
+         the node, move {folder} away, and rename {side} to {name}. Otherwise remove {side}."
+    );
+    Ok(())
+}
+
 /// What an increment begins with.
 pub(super) fn head(replication_id: &str, offset: u64, db: u16) -> Vec<u8> {
     let mut head = Vec::new();
@@ -101,7 +155,7 @@ fn begin_from(snapshot: &Path, names: &Names) -> Result<AppendOnly<Disk>, String
         AppendOnly::begin(Disk::here(), &names.folder, &names.file, b"").map_err(|error| error.to_string())?;
     let mut copy = || {
         let place = files.new_base();
-        std::fs::copy(snapshot, &place)?;
+        fs::copy(snapshot, &place)?;
         File::open(&place)?.sync_all()?;
         files.finish_base()?;
         files.sync()

@@ -9,7 +9,9 @@
 //! the snapshot and the cores.
 
 mod aof;
+mod emptying;
 mod find;
+mod log_waits;
 mod restore;
 mod saving;
 
@@ -29,7 +31,7 @@ use crate::observe::persistence::{Figures, LogFigures};
 use crate::observe::replication::LoadingStatus;
 use crate::persistence::aof_threads::Names;
 use crate::persistence::schedule::{self, Retry};
-use crate::persistence::{self, AofWriter, Lock};
+use crate::persistence::{self, AofWriter, Destinations, Lock};
 use crate::rdb::StreamPosition;
 use crate::runtime::Signal;
 use crate::shard::barrier::BarrierWork;
@@ -38,7 +40,9 @@ use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
 use crate::shard::refusals::DiskTrouble;
 use crate::shard::{Hold, Message, ShardIo, Shared};
+use emptying::Emptying;
 pub use find::{Found, find};
+use log_waits::LogWait;
 use restore::Restore;
 pub(super) use saving::Failure;
 pub use saving::Saved;
@@ -71,7 +75,15 @@ pub struct Files {
     /// Raised by all threads with files.
     signal: Option<Arc<Signal>>,
     saving: Option<Saving>,
+    emptying: Option<Emptying>,
+    destinations: Destinations,
+    /// A full synchronisation has replaced the data that `dump.rdb` has.
+    snapshot_is_stale: bool,
     log: Option<AofWriter>,
+    /// At most one per client.
+    log_waits: Vec<LogWait>,
+    /// While the append-only file begins anew in another `dir`: the number below which the old one has all batches.
+    moving: Option<u64>,
     /// `appendonly` is off, and `log` is there for one BGREWRITEAOF.
     rewrites_only: bool,
     /// The disk is too far behind for more writes.
@@ -83,6 +95,8 @@ pub struct Files {
     /// Other nodes keep their hands off the files while these are held. They are in this folder.
     locks: Vec<Lock>,
     folder: PathBuf,
+    /// `dbfilename` when locks of other names were last released.
+    snapshot_name: String,
     /// What begins as soon as it can.
     save_waits: bool,
     rewrite_waits: bool,
@@ -193,6 +207,7 @@ impl Replication {
 
     /// SAVE, BGSAVE and BGREWRITEAOF. SAVE is answered when it is done, the others when they have begun.
     pub fn on_save(&mut self, io: &mut ShardIo, order: SaveOrder, answer: Answer<Result<&'static str, Error>>) {
+        self.give_way(io);
         let may_begin = self.may_save();
         let reply = match (order, &self.files.saving) {
             (SaveOrder::Save { .. }, Some(saving)) if saving.purpose == Purpose::Rdb => Err(SAVING),
@@ -219,6 +234,7 @@ impl Replication {
 
     /// SAVE, and with `reloads` DEBUG RELOAD: answered when it is done.
     pub fn save_now(&mut self, io: &mut ShardIo, reloads: bool, answer: Answer<Saved>) {
+        self.give_way(io);
         if !self.may_save() {
             return answer.send(io, Err(SAVING));
         }
@@ -231,6 +247,7 @@ impl Replication {
         // What would be written between the snapshot and its loading would be lost.
         let then = move |replication: &mut Replication, io: &mut ShardIo, _| {
             let begin = move |replication: &mut Replication, io: &mut ShardIo| {
+                replication.give_way(io);
                 if replication.may_save() {
                     return replication.begin_saving(io, Purpose::Reload, Some(answer));
                 }
@@ -248,23 +265,18 @@ impl Replication {
         self.barrier(io, BarrierWork::HoldWrites { why: Hold::Reload, hold: false }, Box::new(|_, _, _| ()));
     }
 
-    /// FLUSHALL: a crash must not bring back what is in the snapshot, or is on its way there.
-    pub fn save_emptiness(&mut self, io: &mut ShardIo) {
-        if self.is_restoring() || self.ending.as_ref().is_some_and(|ending| ending.saves) {
-            return;
+    /// Gives up a snapshot that the node began on its own, so that a client's request is not refused because of it.
+    fn give_way(&mut self, io: &mut ShardIo) {
+        if self.files.saving.as_ref().is_some_and(|saving| saving.gives_way) && self.ending.is_none() {
+            self.give_up_saving(io, "a client asks for one");
         }
-        if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
-            self.give_up_saving(io, "all databases were emptied");
-        }
-        self.files.save_waits |= !self.config.save.0.is_empty();
-        self.save_what_waits(io);
     }
 
-    /// Whether an append-only file can be begun.
-    pub fn prepare_log(&mut self) -> Result<(), String> {
-        let folder = Path::new(&self.config.appenddirname);
-        self.files.lock(folder).map_err(|error| error.to_string())?;
-        std::fs::create_dir_all(folder).map_err(|error| format!("{} cannot be made: {error}", folder.display()))
+    /// Checks that an append-only file can be begun in `dir`, and locks it.
+    pub fn prepare_log(&mut self, dir: &Path) -> Result<(), String> {
+        let folder = dir.join(&self.config.appenddirname);
+        self.files.lock(&folder).map_err(|error| error.to_string())?;
+        std::fs::create_dir_all(&folder).map_err(|error| format!("{} cannot be made: {error}", folder.display()))
     }
 
     fn begin_rewriting(&mut self, io: &mut ShardIo) -> Result<(), Error> {
@@ -283,9 +295,10 @@ impl Replication {
         if !self.may_save() {
             return;
         }
+        let awaits_data = self.awaits_data();
         let files = &mut self.files;
         let begins_log = files.log.as_ref().is_some_and(|log| !log.is_whole)
-            && !self.replica.is_synchronising()
+            && !awaits_data
             && files.rewrite_retry.is_allowed(clock::unix_ms() / 1000);
         if begins_log || std::mem::take(&mut files.rewrite_waits) {
             // No client waits for the error, and the log has it.
@@ -305,10 +318,14 @@ impl Replication {
         if let Some(restore) = &mut self.files.restore {
             restore.log_progress();
         }
-        if self.ending.is_none() && self.may_save() && !self.lacks_data() {
+        let may_schedule = self.ending.is_none() && !self.lacks_data();
+        if may_schedule && self.may_save() {
             self.schedule_saves();
         }
         self.save_what_waits(io);
+        if may_schedule && self.may_save() {
+            self.renew_snapshot(io);
+        }
         self.pump_log(io);
     }
 
@@ -321,11 +338,6 @@ impl Replication {
             info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
             self.files.save_waits = true;
         }
-        // A failed save refuses writes, so no save point would ever become due.
-        let has_failed = self.files.figures.last_save.is_some_and(|(is_well, _)| !is_well);
-        if has_failed && !self.config.save.0.is_empty() && self.files.save_retry.is_allowed(now_s) {
-            self.files.save_waits = true;
-        }
         if self.files.rewrite_retry.is_allowed(now_s)
             && let Some(log) = self.files.log.as_ref().filter(|log| log.is_whole)
             && let Some(growth) = schedule::due_rewrite(&self.config, log.size, log.base_size)
@@ -333,6 +345,29 @@ impl Replication {
             info!("Starting automatic rewriting of AOF on {growth}% growth");
             self.files.rewrite_waits = true;
         }
+    }
+
+    /// Saves without a save point being due: after a full synchronisation, which counts as no change, and after a failed
+    /// save, which refuses the writes that would make a point due.
+    fn renew_snapshot(&mut self, io: &mut ShardIo) {
+        let has_failed = self.files.figures.last_save.is_some_and(|(is_well, _)| !is_well);
+        let is_needed = self.files.snapshot_is_stale || has_failed && !self.config.save.0.is_empty();
+        if is_needed && self.files.save_retry.is_allowed(clock::unix_ms() / 1000) {
+            self.begin_saving(io, Purpose::Rdb, None);
+            if let Some(saving) = &mut self.files.saving {
+                saving.gives_way = true;
+            }
+        }
+    }
+
+    /// Notes that a full synchronisation is complete. Even without save points, the next start would load a `dump.rdb`.
+    pub(super) fn on_data_synchronised(&mut self) {
+        self.files.snapshot_is_stale = !self.config.save.0.is_empty() || Path::new(&self.config.dbfilename).exists();
+    }
+
+    /// Whether the primary's data are still to come, so that a new append-only file would be outdated or empty.
+    fn awaits_data(&self) -> bool {
+        self.replica.is_synchronising() || self.replica.has_dropped_data()
     }
 
     /// Whether a snapshot for a file can begin now.

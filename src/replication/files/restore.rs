@@ -2,17 +2,20 @@
 //!
 //! Invariants
 //! - clients are served when all is there, and hear `LOADING` until then
-//! - an append-only file that ends in the middle of a command or of a block is cut there, where `aof-load-truncated` allows it; anything else that is not as it
-//!   should be ends the process, and leaves the files as they are
+//! - an append-only file that ends in the middle of a command or of a block is cut there, where `aof-load-truncated`
+//!   allows it, and the end is kept in a side file; anything else that is not as it should be ends the process, and
+//!   leaves the files as they are ([`failures`])
 //! - what the files tell of the replication stream is where the node goes on: replicas that are not beyond it need no full synchronisation
 //!
 //! An RDB file goes into a data set of its own, which takes the place of the empty one at once; commands are applied like those of a primary.
+
+mod failures;
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -23,7 +26,7 @@ use super::{Replication, Saved, names};
 use crate::base::random::random_hex;
 use crate::observe::daemon::Supervisor;
 use crate::observe::replication::LoadingStatus;
-use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations};
+use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, side_files};
 use crate::rdb::{self, Reason};
 use crate::replication::primary::Event as PrimaryEvent;
 use crate::replication::replica::load::{LoadError, Loader, Placed};
@@ -68,6 +71,8 @@ pub(super) struct Restore {
     is_placed: bool,
     /// The last part ends there: its tail was torn.
     torn_at: Option<u64>,
+    /// Commands that failed, as far as the configuration allows that.
+    skipped_commands: u64,
     /// DEBUG RELOAD: the node has data and a role already.
     reloads: Option<Answer<Saved>>,
     _locks: Vec<Lock>,
@@ -129,8 +134,7 @@ impl Replication {
     }
 
     /// DEBUG RELOAD, once the snapshot is there.
-    pub(super) fn reload(&mut self, io: &mut ShardIo, answer: Answer<Saved>) {
-        let path = PathBuf::from(&self.config.dbfilename);
+    pub(super) fn reload(&mut self, io: &mut ShardIo, path: PathBuf, answer: Answer<Saved>) {
         let len = std::fs::metadata(&path).map_or(0, |file| file.len());
         let found = Found { parts: [Part { path, kind: Kind::Rdb, len }].into(), ..Found::default() };
         self.restore(io, found, Some(answer));
@@ -157,6 +161,7 @@ impl Replication {
             started_ms: crate::base::clock::unix_ms(),
             is_placed: false,
             torn_at: None,
+            skipped_commands: 0,
             reloads,
             _locks: locks,
         }));
@@ -274,12 +279,7 @@ impl Replication {
                         restore.stage = Stage::Loaded(loader);
                     }
                 }
-                Err(error) => give_up(&format!(
-                    "Fatal error loading the DB, check server logs. Exiting. {} is damaged {error}. 'basalt check-rdb {}' tells more; \
-                     restore it from a backup, or move it away to begin without its data.",
-                    restore.place(),
-                    restore.place(),
-                )),
+                Err(error) => restore.refuse_rdb(&error),
             }
             for (shard, parcel) in ready {
                 io.post(shard, Message::order(Order::Load { id, parcel }));
@@ -365,7 +365,7 @@ impl Replication {
         let Some(restore) = &self.files.restore else { return };
         let (whole, is_placed) = (restore.read - self.replica.stream.pending_file_bytes(), restore.is_placed);
         if whole < restore.part.len {
-            self.tail_is_torn(whole);
+            self.on_incomplete_end(whole, end);
         }
         if is_placed && self.replica.stream.has_foreign_commands() {
             info!(
@@ -379,40 +379,6 @@ impl Replication {
             self.tell_primary(io, PrimaryEvent::Continued { id, offset });
         }
         self.next_part(io);
-    }
-
-    /// The file ends in the middle of something.
-    fn tail_is_torn(&mut self, end: u64) {
-        let Some(restore) = &mut self.files.restore else { return };
-        let place = restore.place();
-        if !restore.parts.is_empty() {
-            give_up(&format!(
-                "{place} ends in the middle of a command, at byte {end}, and is not the last part of the append-only file: what follows cannot be \
-                 relied on. Restore it from a backup, or see what 'basalt check-aof --fix' would keep."
-            ));
-        }
-        if !self.config.aof_load_truncated {
-            give_up(&format!(
-                "Unexpected end of file reading the append only file {place}: it ends in the middle of a command, at byte {end}. You can: 1) Make a backup \
-                 of your AOF file, then use 'basalt check-aof --fix' on its manifest. 2) Alternatively you can set the 'aof-load-truncated' \
-                 configuration option to yes and restart the server."
-            ));
-        }
-        warn!("!!! Warning: short read while loading the AOF file {place}!!!");
-        warn!("AOF {place} loaded anyway because aof-load-truncated is enabled: it is cut to {end} bytes.");
-        restore.torn_at = Some(end);
-    }
-
-    /// The commands cannot be followed any further.
-    #[cold]
-    pub(in crate::replication) fn cannot_restore(&mut self, reason: &str) {
-        let Some(restore) = &self.files.restore else { return };
-        let end = restore.read - self.replica.stream.pending_file_bytes();
-        give_up(&format!(
-            "Bad file format reading the append only file {}: at byte {end}, {reason}. Make a backup of your AOF file, then use 'basalt check-aof --fix' \
-             on its manifest.",
-            restore.place()
-        ));
     }
 
     // The end
@@ -433,7 +399,8 @@ impl Replication {
     /// Everything is there.
     fn restored(&mut self, io: &mut ShardIo) {
         let Some(restore) = self.files.restore.take() else { return };
-        let Restore { began, files, keys, is_placed, torn_at, reloads, _locks: locks, .. } = *restore;
+        let Restore { began, files, part, keys, is_placed, torn_at, skipped_commands, reloads, _locks: locks, .. } =
+            *restore;
         let took = began.elapsed().as_secs_f64();
         self.files.figures.keys_loaded = keys;
         if let Some(answer) = reloads {
@@ -443,6 +410,9 @@ impl Replication {
         }
         let from = if files.is_some() { "append only file" } else { "disk" };
         info!("DB loaded from {from}: {took:.3} seconds, keys loaded: {keys}");
+        if skipped_commands > 0 {
+            warn!("{skipped_commands} commands of the append-only file failed and were skipped.");
+        }
         self.files.locks = locks;
         let target = self.config.replicaof.clone();
         // Frees what was read, and takes no notes from a primary.
@@ -453,10 +423,8 @@ impl Replication {
         }
         self.owns_position();
         if let Some(mut files) = files {
-            if let Some(end) = torn_at
-                && let Err(error) = files.truncate_last(end)
-            {
-                give_up(&format!("The append-only file cannot be cut to where it is whole: {error}"));
+            if let Some(end) = torn_at {
+                cut_torn_end(&mut files, &part.path, end);
             }
             let history = self.primary.machine.stream().history();
             // A primary selects a database before its first write, a replica goes on with its primary's stream.
@@ -501,6 +469,21 @@ impl Replication {
         }
         self.follow_log(io);
     }
+}
+
+/// Moves the bytes from `end` on from the last part, at `path`, to a side file.
+fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
+    let place = path.display();
+    let side = side_files::keep_tail(path, end).unwrap_or_else(|error| {
+        give_up(&format!("The torn end of {place} cannot be kept in a side file: {error}. Make room in its folder."))
+    });
+    if let Err(error) = files.truncate_last(end) {
+        give_up(&format!("The append-only file cannot be cut to where it is whole: {error}"));
+    }
+    warn!(
+        "AOF {place} loaded anyway because aof-load-truncated is enabled: it is cut to {end} bytes. The rest is kept in {}.",
+        side.display()
+    );
 }
 
 /// For commands without a note of their position, behind data that have one. Another server has written them, and its files are not its replication

@@ -5,6 +5,7 @@
 //! - cores send no more than the disk has taken, but for a bounded part
 //! - what was there before stays until the new file is whole and on disk; of one that failed nothing is left
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,8 +18,9 @@ use super::{Purpose, Replication};
 use crate::base::clock;
 use crate::commands::Error;
 use crate::journal::stream::CutAt;
+use crate::persistence::append_only::manifest_name;
 use crate::persistence::schedule::Retry;
-use crate::persistence::{SnapshotFile, Syncs};
+use crate::persistence::{Destination, SnapshotFile, Syncs};
 use crate::rdb::StreamPosition;
 use crate::replication::primary::io::Cut;
 use crate::runtime::Worker;
@@ -33,8 +35,14 @@ pub type Saved = Result<(), Error>;
 
 pub(super) enum Job {
     Write(Bytes),
-    /// It is whole. With a path it takes the place of what is there.
-    Finish(Option<PathBuf>),
+    Finish,
+}
+
+/// The file that a snapshot is written to.
+#[derive(Clone)]
+enum Target {
+    Snapshot(Destination),
+    Base(PathBuf),
 }
 
 pub(super) enum Done {
@@ -53,7 +61,11 @@ pub(super) struct Saving {
     cut: Option<Cut>,
     /// The thread with the file, once it is known where that is to be.
     file: Option<Worker<Job, Done>>,
+    /// The path of `dump.rdb` when the file was opened.
+    path: PathBuf,
     answers: Vec<Answer<Saved>>,
+    /// No client and no save point has asked for it, so it gives way to a client's SAVE or BGSAVE.
+    pub gives_way: bool,
     /// The thread is to finish the file.
     is_finishing: bool,
     /// The thread need not go on if not.
@@ -77,7 +89,7 @@ impl Failure {
 }
 
 /// The file's thread.
-fn work(place: Option<PathBuf>, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> impl FnMut(Job) -> Done + Send + 'static {
+fn work(target: Target, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> impl FnMut(Job) -> Done + Send + 'static {
     let mut file: Option<SnapshotFile> = None;
     let mut run = move |job: Job| {
         if !is_wanted.load(Ordering::Relaxed) {
@@ -86,22 +98,22 @@ fn work(place: Option<PathBuf>, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> imp
         }
         let mut open = match file.take() {
             Some(open) => open,
-            None => match &place {
-                Some(path) => SnapshotFile::at(path, syncs)?,
-                None => SnapshotFile::in_folder(std::path::Path::new("."), syncs)?,
+            None => match &target {
+                Target::Base(path) => SnapshotFile::at(path, syncs)?,
+                Target::Snapshot(destination) => destination.create(syncs)?,
             },
         };
-        match job {
-            Job::Write(bytes) => {
+        match (job, &target) {
+            (Job::Write(bytes), _) => {
                 open.write(&bytes)?;
                 file = Some(open);
                 Ok(Done::Written(bytes.len()))
             }
-            Job::Finish(Some(path)) => open.rename_to(&path).map(Done::Finished),
-            Job::Finish(None) => open.finish().map(Done::Finished),
+            (Job::Finish, Target::Snapshot(destination)) => destination.install(open).map(Done::Finished),
+            (Job::Finish, Target::Base(_)) => open.finish().map(Done::Finished),
         }
     };
-    move |job| run(job).unwrap_or_else(|error: std::io::Error| Done::Failed(error.to_string()))
+    move |job| run(job).unwrap_or_else(|error: io::Error| Done::Failed(error.to_string()))
 }
 
 impl Replication {
@@ -129,7 +141,9 @@ impl Replication {
             snapshot,
             cut: None,
             file: None,
+            path: PathBuf::new(),
             answers,
+            gives_way: false,
             is_finishing: false,
             is_wanted: Arc::new(AtomicBool::new(true)),
         };
@@ -183,20 +197,36 @@ impl Replication {
         early.into_iter().for_each(|chunk| self.save_chunk(io, chunk));
     }
 
+    /// Locks `dump.rdb`, and returns the destination of a snapshot that is newer than all before.
+    pub(super) fn snapshot_destination(&mut self) -> io::Result<Destination> {
+        let path = Path::new(&self.config.dbfilename);
+        self.files.lock(path).map_err(io::Error::other)?;
+        let mut destination = self.files.destinations.next(path)?;
+        if self.has_log() && self.files.log.as_ref().is_some_and(|log| log.is_whole && log.failed.is_none()) {
+            let manifest = manifest_name(&self.config.appenddirname, &self.config.appendfilename);
+            destination.manifest = Some(destination.path.with_file_name(manifest));
+        }
+        Ok(destination)
+    }
+
     /// The file can be written: at that place, or under a temporary name.
     pub(super) fn open_snapshot_file(&mut self, io: &mut ShardIo, place: Option<PathBuf>) {
-        if place.is_none()
-            && let Err(error) = self.files.lock(Path::new(&self.config.dbfilename))
-        {
-            return self.saving_failed(io, &error.to_string());
-        }
+        let target =
+            match place.map_or_else(|| self.snapshot_destination().map(Target::Snapshot), |at| Ok(Target::Base(at))) {
+                Ok(target) => target,
+                Err(error) => return self.saving_failed(io, &error.to_string()),
+            };
         let syncs = if self.config.rdb_save_incremental_fsync { Syncs::AsItGrows } else { Syncs::AtTheEnd };
-        let Some(is_wanted) = self.files.saving.as_ref().map(|saving| saving.is_wanted.clone()) else { return };
+        let Some(saving) = &mut self.files.saving else { return };
+        if let Target::Snapshot(destination) = &target {
+            saving.path.clone_from(&destination.path);
+        }
+        let is_wanted = saving.is_wanted.clone();
         let before = self.files.saving_before.take();
         let started = self
             .files
             .signal(io)
-            .and_then(|signal| Worker::start("saving", before, signal, work(place, syncs, is_wanted)));
+            .and_then(|signal| Worker::start("saving", before, signal, work(target, syncs, is_wanted)));
         match (started, &mut self.files.saving) {
             (Ok(worker), Some(saving)) => saving.file = Some(worker),
             (Err(error), Some(_)) => return self.saving_failed(io, &error.to_string()),
@@ -230,8 +260,7 @@ impl Replication {
         let mut granted = Vec::new();
         saving.snapshot.release(to, |shard, bytes| granted.push((shard, bytes)));
         if saving.snapshot.ends_at(to) && !std::mem::replace(&mut saving.is_finishing, true) {
-            let name = self.config.dbfilename.as_str();
-            file.give(Job::Finish((saving.purpose != Purpose::Base).then(|| PathBuf::from(name))));
+            file.give(Job::Finish);
         }
         let id = saving.id;
         granted.into_iter().for_each(|(shard, bytes)| self.grant_snapshot(io, id, shard, bytes));
@@ -304,19 +333,15 @@ impl Replication {
             }
             _ if matches!(result, Err(Failure::GivenUp(_))) => {}
             Purpose::Rdb | Purpose::Reload => {
-                self.files.figures.last_save = Some((is_well, took_s));
-                if let (true, Some(cut)) = (is_well, &saving.cut) {
-                    self.files.figures.saves += 1;
-                    self.shared.saved_changes.store(cut.changes, Ordering::Relaxed);
-                    self.shared.last_save_s.store(now_s, Ordering::Relaxed);
-                } else {
-                    self.files.save_retry = Retry::after_save(now_s);
-                }
-                self.tell_disk_trouble(io);
+                self.files.snapshot_is_stale = false;
+                self.record_save(io, saving.cut.as_ref().filter(|_| is_well).map(|cut| cut.changes), took_s);
             }
             Purpose::Base => {
                 if !is_well {
                     self.files.abandon_base();
+                    if self.files.moving.take().is_some() {
+                        self.fail_log_waits(io);
+                    }
                 }
                 let figures = &mut self.files.figures;
                 figures.last_rewrite = Some((is_well, took_s));
@@ -343,7 +368,7 @@ impl Replication {
         }
         for answer in saving.answers {
             match is_well {
-                true if saving.purpose == Purpose::Reload => self.reload(io, answer),
+                true if saving.purpose == Purpose::Reload => self.reload(io, saving.path.clone(), answer),
                 true => answer.send(io, Ok(())),
                 false => answer.send(io, Err(error())),
             }
@@ -351,6 +376,23 @@ impl Replication {
         if saving.purpose == Purpose::Reload && !is_well {
             self.end_reloading(io);
         }
-        self.save_what_waits(io);
+        // The caller that gives a snapshot up is in the middle of a change, and may have one of its own to begin.
+        if !matches!(result, Err(Failure::GivenUp(_))) {
+            self.save_what_waits(io);
+        }
+    }
+
+    /// Accounts for an attempt to write `dump.rdb`. `changes` is the count of changes that it has, or `None` on failure.
+    pub(super) fn record_save(&mut self, io: &mut ShardIo, changes: Option<u64>, took_s: u64) {
+        let now_s = clock::unix_ms() / 1000;
+        self.files.figures.last_save = Some((changes.is_some(), took_s));
+        if let Some(changes) = changes {
+            self.files.figures.saves += 1;
+            self.shared.saved_changes.fetch_max(changes, Ordering::Relaxed);
+            self.shared.last_save_s.store(now_s, Ordering::Relaxed);
+        } else {
+            self.files.save_retry = Retry::after_save(now_s);
+        }
+        self.tell_disk_trouble(io);
     }
 }

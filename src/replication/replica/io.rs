@@ -227,6 +227,7 @@ impl Replication {
 
     /// A command of the stream has failed that the virtual client has run.
     pub fn on_applied_error(&mut self, command: &str, error: &[u8]) {
+        self.on_replay_error("a script or a command over several shards", error);
         self.replica.applier.failed(error, command);
     }
 
@@ -565,7 +566,7 @@ impl Replication {
         }
         self.acknowledge_if_due(io);
         match result {
-            Err(error) if self.is_restoring() => self.cannot_restore(&error.to_string()),
+            Err(error) if self.is_restoring() => self.cannot_restore(&error),
             Err(error) => self.tell_link(io, Event::Refused(&error.to_string())),
             Ok(_) => {}
         }
@@ -573,6 +574,9 @@ impl Replication {
 
     /// A shard has executed commands of the stream.
     pub fn on_applied_batch(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
+        if self.is_restoring() {
+            self.check_replayed(&batch);
+        }
         self.replica.applier.answered(batch);
         self.applied(io);
     }
@@ -615,7 +619,7 @@ impl Replication {
         // Where clients may write, what they have written may get in the way, and the data differ anyhow: as in Redis, the stream goes on.
         if let Some(failure) = self.replica.applier.take_failure()
             && (self.config.replica_read_only || !failure.may_depend_on_data())
-            // As in Redis, what has failed there once fails again.
+            // Failures of a load were judged when they were reported.
             && !self.is_restoring()
         {
             // From here on they differ.

@@ -61,6 +61,8 @@ enum Stage {
     },
     /// Into the file.
     Receiving,
+    /// The node is shutting down, and keeps its data for the final snapshot.
+    Postponed,
     /// The shards are being told.
     Beginning,
     Loading,
@@ -94,7 +96,7 @@ impl Sync {
         match self.stage {
             Stage::Asked | Stage::Receiving => true,
             Stage::Loading => self.spool.is_none() && !self.loader.is_full(),
-            Stage::Deciding { .. } | Stage::Beginning | Stage::Installing => false,
+            Stage::Deciding { .. } | Stage::Postponed | Stage::Beginning | Stage::Installing => false,
         }
     }
 
@@ -254,6 +256,10 @@ impl Replication {
     fn sync_load(&mut self, io: &mut ShardIo) {
         let own_id = self.primary.machine.stream().history().id().to_owned();
         let Some(sync) = &mut self.replica.sync else { return };
+        if self.ending.is_some() {
+            sync.stage = Stage::Postponed;
+            return;
+        }
         // As in Redis: old data may be served only if they are an earlier state of the same data.
         let swaps = self.config.repl_diskless_load == DisklessLoad::Swapdb;
         let same = sync.position.as_ref().is_some_and(|position| position.id == own_id);
@@ -270,6 +276,13 @@ impl Replication {
             BarrierWork::BeginLoading { id, mode, flushes: !swaps },
             Box::new(move |replication, io, _| replication.sync_loads(io, id)),
         );
+    }
+
+    /// Begins the load that a shutdown has postponed, if there is one.
+    pub(in crate::replication) fn resume_sync(&mut self, io: &mut ShardIo) {
+        if self.replica.sync.as_ref().is_some_and(|sync| sync.stage == Stage::Postponed) {
+            self.sync_load(io);
+        }
     }
 
     /// The data are no longer those of any history.
@@ -405,6 +418,7 @@ impl Replication {
     fn sync_installed(&mut self, io: &mut ShardIo) {
         let Some((Position { id, offset }, database)) = self.replica.standing.replaced() else { return };
         self.data_replaced(io);
+        self.on_data_synchronised();
         self.tell_primary(io, PrimaryEvent::NewHistory { id, offset });
         self.stand_at(offset, database);
         self.replica.sync = None;

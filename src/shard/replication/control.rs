@@ -2,6 +2,7 @@
 //!
 //! Whoever asks gets an [`Answer`] to be sent to; the replication executor may keep it until it knows.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,10 +124,12 @@ pub enum Control {
     /// SAVE, and with `reloads` DEBUG RELOAD: answered when it is done.
     SaveNow { reloads: bool, answer: Answer<Result<(), Error>> },
 
-    /// All databases were emptied: what is in the snapshot is not to come back.
-    Emptied,
-    /// `appendonly` is to be turned on: the error for the operator where no file can be begun.
-    MayLog(Answer<Result<(), String>>),
+    /// FLUSHALL has run, which made `changes` the node's count. Answered when `dump.rdb` cannot bring the keys back.
+    Emptied { changes: u64, answer: Answer<Result<(), Error>> },
+    /// Answered when the append-only file has the batches below `number` on disk.
+    SyncLog { number: u64, answer: Answer<Result<(), Error>> },
+    /// An append-only file is to be begun in `dir`: the error for the operator if that is impossible.
+    MayLog { dir: PathBuf, answer: Answer<Result<(), String>> },
 
     /// WAIT and WAITAOF: a client is told when so many have what was written, or how many had it when its time was over.
     Wait { who: Waiter, replicas: usize, place: Durability, target: WaitFor, timeout_ms: u64 },

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use tracing::info;
 
+use super::saving::sync_log;
 use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::config::{self, Config, Origin};
@@ -56,9 +57,15 @@ async fn set(call: &Call) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     let words: Vec<&[u8]> = args.iter_from(2).collect();
+    let names = |name: &str| words.iter().step_by(2).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    if names("appendonly") || names("dir") {
+        // A failing disk must not keep the operator from turning the file off or moving it.
+        let _ = sync_log(call).await;
+    }
     let pairs = words.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();
     let origin = call.here(|shard, _| shard.origin_of(call.client_id));
-    configuration::set(&call.core, pairs, origin).await.map_err(Error::with)
+    configuration::set(&call.core, pairs, origin).await.map_err(Error::with)?;
+    if names("dir") { sync_log(call).await } else { Ok(()) }
 }
 
 impl Shard {

@@ -5,13 +5,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::saving::sync_log;
 use crate::base::random::random_u64;
 use crate::commands::Error;
 use crate::commands::options::int;
 use crate::keyspace::{Kind, Met, Next, cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out, Writer};
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, written};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
 use crate::shard::{Shard, ShardIo};
 use crate::slots::SLOTS;
 use crate::transaction::locks::{Claims, Mode};
@@ -54,37 +55,52 @@ fn freeing(call: &Call) -> Result<Freeing, Error> {
 pub async fn flush_all(call: Rc<Call>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
     let databases = call.here(|shard, _| shard.config.databases as usize);
-    let reply = flush(&call, 0..databases, freeing).await?;
-    call.here(|shard, io| shard.tell_replication(io, Control::Emptied));
-    Ok(reply)
+    let lock = call.lock_all(Mode::Exclusive).await?;
+    let changes = flush(&call, 0..databases).await;
+    // Asked under the lock, so that every snapshot of later writes counts as newer than the empty one.
+    let emptied = ask_replication(&call.core, |answer| Control::Emptied { changes, answer });
+    call.unlock(lock);
+    let logged = sync_log(&call).await;
+    let saved = emptied.await.ok_or(SHUTTING_DOWN)?.and(logged);
+    await_freeing(&call, freeing).await;
+    // A replica's disk is no reason to give up the primary's stream.
+    if !call.applied {
+        saved?;
+    }
+    call.ok()
 }
 
 pub async fn flush_db(call: Rc<Call>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
-    flush(&call, call.database..call.database + 1, freeing).await
+    let lock = call.lock_all(Mode::Exclusive).await?;
+    flush(&call, call.database..call.database + 1).await;
+    call.unlock(lock);
+    await_freeing(&call, freeing).await;
+    call.ok()
 }
 
-/// Empties databases at once; their memory is freed bit by bit beside other work, and SYNC waits until it is.
-async fn flush(call: &Call, databases: Range<usize>, freeing: Freeing) -> Result<Out, Error> {
-    let lock = call.lock_all(Mode::Exclusive).await?;
+/// Empties databases at once; the caller has locked all keys. Returns the node's count of changes after that.
+async fn flush(call: &Call, databases: Range<usize>) -> u64 {
     let id = call.here(|shard, _| shard.begin_flush());
-    call.on_all(move |shard, io| {
-        shard.flush(databases.clone());
-        shard.fail_imports(io);
-        shard.tell_flush(io, id);
-    })
-    .await;
+    let changes = call
+        .on_all(move |shard, io| {
+            shard.flush(databases.clone());
+            shard.fail_imports(io);
+            shard.tell_flush(io, id);
+            shard.data.changes
+        })
+        .await;
     call.here(|shard, _| shard.log_call(call));
-    call.unlock(lock);
+    changes.iter().sum()
+}
+
+/// The memory of flushed keys is freed bit by bit beside other work, and SYNC waits until it is.
+async fn await_freeing(call: &Call, freeing: Freeing) {
     if freeing == Freeing::Now {
         while call.on_all(|shard, _| shard.data.upkeep.has_garbage()).await.contains(&true) {
             call.core.tasks.sleep(FLUSH_POLL).await;
         }
     }
-    written(call.proto, |writer| {
-        writer.ok();
-        Ok(())
-    })
 }
 
 impl Shard {

@@ -29,6 +29,19 @@ pub async fn rewrite(call: Rc<Call>) -> Result<Out, Error> {
     begin(&call, SaveOrder::Rewrite).await
 }
 
+/// Waits until the append-only file, if there is one, has all writes so far on disk. A block or script cannot wait: it
+/// enters the log when it ends, and a rewrite may be waiting for its locks.
+pub(super) async fn sync_log(call: &Call) -> Result<(), Error> {
+    if call.locked || call.applied || !call.here(|shard, _| shard.config.appendonly) {
+        return Ok(());
+    }
+    let number = call.here(|shard, io| {
+        shard.close_log(io);
+        shard.shared.sequencer.next()
+    });
+    ask_replication(&call.core, |answer| Control::SyncLog { number, answer }).await.ok_or(SHUTTING_DOWN)?
+}
+
 async fn begin(call: &Call, order: SaveOrder) -> Result<Out, Error> {
     let begun = ask_replication(&call.core, |answer| Control::Save { order, answer });
     let reply = begun.await.ok_or(SHUTTING_DOWN)??;

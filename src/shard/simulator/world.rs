@@ -199,6 +199,7 @@ impl World {
                     }
                     // There is no stream that would have to rest.
                     Message::Control(control) => match *control {
+                        Control::Emptied { answer, .. } => answer.send(&mut self.replication, Ok(())),
                         Control::RestStream(answer) => answer.send(&mut self.replication, None),
                         Control::ResumeStream(answer) | Control::SlotsMoved { answer, .. } => {
                             answer.send(&mut self.replication, ())

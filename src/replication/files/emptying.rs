@@ -1,0 +1,104 @@
+//! FLUSHALL: replaces `dump.rdb` with a snapshot without keys before the command is answered.
+//!
+//! The file needs no cut of the keyspace, so it waits neither for a rewrite or a full synchronisation nor for the locks
+//! of the MULTI block or script that called FLUSHALL.
+
+use std::collections::VecDeque;
+use std::io;
+use std::time::Instant;
+
+use tracing::{info, warn};
+
+use super::{Purpose, Replication, Saved};
+use crate::base::{clock, memory};
+use crate::commands::Error;
+use crate::persistence::{Destination, Syncs};
+use crate::runtime::Worker;
+use crate::shard::ShardIo;
+use crate::shard::fanout::Answer;
+use crate::snapshot::SnapshotHeader;
+use crate::snapshot::assembly::flushed_rdb;
+
+/// Empty snapshots that are being written.
+pub(super) struct Emptying {
+    writer: Worker<(Destination, Vec<u8>), io::Result<u64>>,
+    /// In the order of the writer's jobs; at most one per client.
+    flushes: VecDeque<Flush>,
+}
+
+struct Flush {
+    /// The node's count of changes, including the flush.
+    changes: u64,
+    began: Instant,
+    answer: Answer<Saved>,
+}
+
+fn write((destination, bytes): (Destination, Vec<u8>)) -> io::Result<u64> {
+    let mut file = destination.create(Syncs::AtTheEnd)?;
+    file.write(&bytes)?;
+    destination.install(file)
+}
+
+impl Replication {
+    /// Gives up a snapshot that may have the flushed keys. With save points, answers when `dump.rdb` is empty.
+    pub fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
+        if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
+            self.give_up_saving(io, "all databases were emptied");
+        }
+        if self.is_restoring() || self.config.save.0.is_empty() {
+            return answer.send(io, Ok(()));
+        }
+        let flush = Flush { changes, began: Instant::now(), answer };
+        match self.begin_emptying(io) {
+            Ok(emptying) => emptying.flushes.push_back(flush),
+            Err(error) => self.emptied(io, flush, Err(error)),
+        }
+    }
+
+    fn begin_emptying(&mut self, io: &mut ShardIo) -> io::Result<&mut Emptying> {
+        let destination = self.snapshot_destination()?;
+        let header = SnapshotHeader {
+            unix_s: clock::unix_ms() / 1000,
+            used_memory: memory::used_bytes(),
+            libraries: self.shared.library_codes(),
+            ..SnapshotHeader::default()
+        };
+        let emptying = match self.files.emptying.take() {
+            Some(emptying) => emptying,
+            None => {
+                let writer = Worker::start("emptying", None, self.files.signal(io)?, write)?;
+                Emptying { writer, flushes: VecDeque::new() }
+            }
+        };
+        emptying.writer.give((destination, flushed_rdb(&header, self.config.rdbchecksum)));
+        Ok(self.files.emptying.insert(emptying))
+    }
+
+    /// Answers the flushes whose files are written. The thread ends with the last one.
+    pub(super) fn on_emptying(&mut self, io: &mut ShardIo) {
+        let Some(mut emptying) = self.files.emptying.take() else { return };
+        for result in emptying.writer.done() {
+            if let Some(flush) = emptying.flushes.pop_front() {
+                self.emptied(io, flush, result);
+            }
+        }
+        self.files.emptying = Some(emptying).filter(|emptying| !emptying.flushes.is_empty());
+    }
+
+    fn emptied(&mut self, io: &mut ShardIo, flush: Flush, result: io::Result<u64>) {
+        let name = &self.config.dbfilename;
+        let reply = match &result {
+            Ok(bytes) => {
+                info!("DB saved on disk: {bytes} bytes");
+                Ok(())
+            }
+            Err(error) => {
+                warn!("{name} cannot be emptied after FLUSHALL: {error}. Its keys would return with a restart.");
+                let text = format!("ERR The keys are removed from memory, but {name} cannot be emptied: {error}");
+                if self.config.stop_writes_on_bgsave_error { Err(Error::with(text)) } else { Ok(()) }
+            }
+        };
+        self.record_save(io, result.is_ok().then_some(flush.changes), flush.began.elapsed().as_secs());
+        flush.answer.send(io, reply);
+    }
+}
