@@ -47,6 +47,8 @@ pub struct Changes {
     recording: bool,
     list: Vec<Change>,
     keys: Vec<u8>,
+    /// How many notes [`Changes::unseen`] has returned.
+    seen: usize,
     /// The memory of notes on evicted keys.
     uncounted: Uncounted,
 }
@@ -96,7 +98,17 @@ impl Changes {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Change, &[u8])> {
-        self.list.iter().map(|change| (change, &self.keys[change.key_at..change.key_at + change.key_length]))
+        self.iter_from(0)
+    }
+
+    /// The notes that were taken since the last call.
+    pub fn unseen(&mut self) -> impl Iterator<Item = (&Change, &[u8])> {
+        let from = std::mem::replace(&mut self.seen, self.list.len());
+        self.iter_from(from)
+    }
+
+    fn iter_from(&self, from: usize) -> impl Iterator<Item = (&Change, &[u8])> {
+        self.list[from..].iter().map(|change| (change, &self.keys[change.key_at..change.key_at + change.key_length]))
     }
 
     /// The notes so far, which are gone from here.
@@ -108,5 +120,6 @@ impl Changes {
     pub fn clear(&mut self) {
         self.list.clear();
         self.keys.clear();
+        self.seen = 0;
     }
 }

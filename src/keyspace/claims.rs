@@ -67,6 +67,11 @@ impl Keyspace {
         self.strays.is_some() && self.strays.take().is_some()
     }
 
+    /// Whether this keyspace of borrowed keys has the key for writing.
+    pub fn may_change(&self, db: usize, hash: KeyHash) -> bool {
+        self.claims.may_change(db, hash)
+    }
+
     /// Whether a key is one of those.
     #[inline]
     pub(super) fn is_stray(&self, db: usize, hash: KeyHash) -> bool {

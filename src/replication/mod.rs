@@ -359,7 +359,7 @@ impl Replication {
             | Message::ReadyKeyBack(_)
             | Message::Connection(_)
             | Message::MovedClient(_)
-            | Message::Changed(_)
+            | Message::Changed
             | Message::Notice(_)
             | Message::Question(_)
             | Message::Order(_)

@@ -329,7 +329,7 @@ impl Client {
     pub fn origin(&self) -> Origin {
         Origin {
             socket: self.socket,
-            sequence: 0,
+            sequence: self.output.replies.next_sequence(),
             database: self.session.database as u16,
             proto: self.session.proto,
             touches: !self.session.no_touch,

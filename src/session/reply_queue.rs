@@ -4,8 +4,9 @@
 //! - while no command waits for another core, the queue is empty and replies are written straight into the output
 //! - a reply that is ready behind one that is not lies in the stash until everything before it has left
 //! - the stash is empty when the queue is
+//! - a push that was inserted after a reply leaves right after that reply
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use crate::resp::{Mark, Out};
@@ -29,6 +30,8 @@ pub struct Replies {
     stash: Out,
     /// What was already dropped from the stash's front.
     dropped: Mark,
+    /// Parts of the stash that follow the reply with that sequence number.
+    pushes: BTreeMap<u32, Vec<Range<Mark>>>,
     /// A command over keys is in the queue, not only messages that were published.
     awaits_data: bool,
     /// Bytes of the commands whose replies are awaited.
@@ -49,6 +52,33 @@ impl Replies {
     #[inline]
     pub fn stashed_bytes(&self) -> usize {
         self.stash.len()
+    }
+
+    /// The sequence number of the next place.
+    #[inline]
+    pub fn next_sequence(&self) -> u32 {
+        self.head.wrapping_add(self.slots.len() as u32)
+    }
+
+    /// Marks [`Replies::next_sequence`] as used by a reply that was written straight into the output.
+    pub fn skip_sequence(&mut self) {
+        if self.slots.is_empty() {
+            self.head = self.head.wrapping_add(1);
+        }
+    }
+
+    /// Whether the reply with this sequence number is in the queue.
+    pub fn contains(&self, sequence: u32) -> bool {
+        (sequence.wrapping_sub(self.head) as usize) < self.slots.len()
+    }
+
+    /// Writes a push that leaves right after a reply which is in the queue.
+    pub fn insert_after(&mut self, sequence: u32, write: impl FnOnce(&mut Out)) {
+        debug_assert!(self.contains(sequence), "after a reply that is out, write to the output");
+        let start = self.stash_end();
+        write(&mut self.stash);
+        let end = self.stash_end();
+        self.pushes.entry(sequence).or_default().push(start..end);
     }
 
     /// Reserves the next place for a reply of the core `on`; its sequence number.
@@ -120,8 +150,7 @@ impl Replies {
         let range = if muted { range.end..range.end } else { range };
         if index == 0 {
             out.append_range(from, range);
-            self.slots.pop_front();
-            self.head = self.head.wrapping_add(1);
+            self.pop(out);
             self.release(out);
             return !muted;
         }
@@ -134,14 +163,30 @@ impl Replies {
         !muted
     }
 
+    /// Removes the first place, whose reply is in `out` now.
+    #[inline]
+    fn pop(&mut self, out: &mut Out) {
+        if !self.pushes.is_empty() {
+            self.release_pushes(out);
+        }
+        self.slots.pop_front();
+        self.head = self.head.wrapping_add(1);
+    }
+
+    #[cold]
+    fn release_pushes(&mut self, out: &mut Out) {
+        for Range { start, end } in self.pushes.remove(&self.head).unwrap_or_default() {
+            out.take_range(&mut self.stash, since(start, self.dropped)..since(end, self.dropped));
+        }
+    }
+
     /// Moves the ready replies at the front into `out`.
     fn release(&mut self, out: &mut Out) {
         while let Some(Slot::Ready { start, end }) = self.slots.front() {
             let range = since(*start, self.dropped)..since(*end, self.dropped);
             // The stash may go on for long. If it kept the large values, they would count as waiting for a client that has read them.
             out.take_range(&mut self.stash, range);
-            self.slots.pop_front();
-            self.head = self.head.wrapping_add(1);
+            self.pop(out);
         }
         if self.slots.is_empty() {
             self.stash.clear();
@@ -158,6 +203,7 @@ impl Replies {
             Slot::Waiting { .. } => None,
             Slot::Ready { start, .. } => Some(*start),
         });
+        let starts = starts.chain(self.pushes.values().filter_map(|pushes| Some(pushes.first()?.start)));
         let oldest = starts.min_by_key(|start| (start.bytes, start.attached)).unwrap_or_else(|| self.stash_end());
         if oldest.bytes - self.dropped.bytes >= self.stash.buf.len() / 2 {
             self.stash.drop_front(since(oldest, self.dropped));
@@ -205,6 +251,25 @@ mod tests {
         replies.answer(first, &answer, at(6)..at(10), &mut out);
         assert_eq!(out.buf, b"one two three ");
         assert!(replies.is_empty());
+    }
+
+    #[test]
+    fn a_push_leaves_right_after_its_reply() {
+        let (mut replies, mut out) = (Replies::default(), Out::default());
+        let awaited = [1, 2].map(|core| replies.wait(core, false));
+        let stashed = replies.next_sequence();
+        replies.insert_after(awaited[1], |stash| stash.buf.push(b'b'));
+        // So large that the stash is compacted while the push before it waits.
+        replies.insert_after(awaited[0], |stash| stash.buf.extend(vec![b' '; 2 * COMPACT_BYTES]));
+        replies.stash(|stash| stash.buf.push(b'3'));
+        replies.insert_after(stashed, |stash| stash.buf.push(b'c'));
+        replies.insert_after(awaited[0], |stash| stash.buf.push(b'a'));
+        for (sequence, reply) in awaited.into_iter().zip([b"1", b"2"]) {
+            let reply = Out::from(reply.to_vec());
+            replies.answer(sequence, &reply, Mark::default()..reply.end(), &mut out);
+        }
+        assert_eq!(flat(&out).replace(' ', ""), "1a2b3c");
+        assert!(!replies.contains(stashed) && replies.stashed_bytes() == 0);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::resp::{Args, Out, Writer};
 use crate::session::batch::Response;
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::slots;
-use crate::tracking::Tracker;
+use crate::tracking::Reader;
 
 /// Why parsing stopped.
 enum Stop {
@@ -455,13 +455,17 @@ impl Shard {
         };
         client.output.overflowed |= response.too_large && !client.output.muted;
         client.output.tells_of_unsaved |= response.tells_of_unsaved;
+        if call.visiting {
+            self.invalidate_borrowed(Some((self.id, client.socket)));
+        }
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, Some((self.id, client.socket)));
             self.tell_late(client);
             self.hold_back(io, client);
         }
         if call.tracks {
-            self.remember_reads(io, call.id, args, Tracker { core: self.id, socket: client.socket });
+            let sequence = client.output.replies.next_sequence().wrapping_sub(1);
+            self.remember_reads(io, call, args, Reader::new(self.id, client.socket, sequence));
         }
         response
     }

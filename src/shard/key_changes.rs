@@ -4,8 +4,10 @@
 
 use super::clients::caching::Cause;
 use super::{Shard, ShardIo};
-use crate::keyspace::{Changes, EventClass, What};
+use crate::keyspace::{Change, Changes, EventClass, What};
 use crate::runtime::{ExecutorId, SocketId};
+use crate::tracking::Place;
+use crate::transaction::checkout::CheckOut;
 
 /// The client whose command made a change: its core and its socket there.
 pub type Author = (ExecutorId, SocketId);
@@ -26,19 +28,30 @@ impl Shard {
         self.process_changes(io, &changes, author);
     }
 
-    /// The same for notes that another core has taken of this core's keys.
+    /// Processes notes of this shard's keys that were put aside, such as those of a script.
     pub(super) fn process_changes(&mut self, io: &mut ShardIo, changes: &Changes, author: Option<Author>) {
-        let mut notes = changes.iter().peekable();
-        while let Some((change, key)) = notes.next() {
+        self.run_hooks(io, changes, |shard, key, cause| shard.invalidate(key, author, Place::Last, cause));
+    }
+
+    /// Processes the notes of a command whose reply has the number `sequence` in its client's reply queue.
+    #[cold]
+    pub(super) fn process_request_changes(&mut self, io: &mut ShardIo, author: Author, sequence: u32) {
+        let (changes, place) = (self.data.keyspace.changes.take(), Place::After(sequence));
+        self.run_hooks(io, &changes, |shard, key, cause| shard.invalidate(key, Some(author), place, cause));
+    }
+
+    /// Processes the notes that come back with lent keys. The borrower has sent their invalidations.
+    pub(super) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
+        self.run_hooks(io, &checkout.changes, |shard, key, _| shard.restore_readers(checkout, key));
+    }
+
+    /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.
+    fn run_hooks(&mut self, io: &mut ShardIo, changes: &Changes, track: impl Fn(&mut Shard, &[u8], Cause)) {
+        for (change, key, cause) in with_causes(changes.iter()) {
             match change.what {
                 What::Modified => {
                     self.transactions.note_modified(usize::from(change.db), change.hash);
-                    let cause = match notes.peek().map(|(next, _)| next.what) {
-                        Some(What::Event(EventClass::Expired, _)) => Cause::Expiry,
-                        Some(What::Event(EventClass::Evicted, _)) => Cause::Eviction,
-                        _ => Cause::Command,
-                    };
-                    self.invalidate(key, author, cause);
+                    track(self, key, cause);
                     if !self.transactions.waiters().is_empty() {
                         self.key_changed(usize::from(change.db), change.hash);
                     }
@@ -47,4 +60,20 @@ impl Shard {
             }
         }
     }
+}
+
+/// Adds to each note its cause, which the event after it shows.
+pub(super) fn with_causes<'a>(
+    notes: impl Iterator<Item = (&'a Change, &'a [u8])>,
+) -> impl Iterator<Item = (&'a Change, &'a [u8], Cause)> {
+    let mut notes = notes.peekable();
+    std::iter::from_fn(move || {
+        let (change, key) = notes.next()?;
+        let cause = match notes.peek().map(|(next, _)| next.what) {
+            Some(What::Event(EventClass::Expired, _)) => Cause::Expiry,
+            Some(What::Event(EventClass::Evicted, _)) => Cause::Eviction,
+            _ => Cause::Command,
+        };
+        Some((change, key, cause))
+    })
 }

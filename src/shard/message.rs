@@ -29,7 +29,7 @@ use crate::resp::{Out, OwnedArgs};
 use crate::runtime::{Detached, ExecutorId, SocketId};
 use crate::session::batch::Batch;
 use crate::snapshot::Chunk;
-use crate::tracking::{Messages, Settings, Tracker};
+use crate::tracking::{Reader, Settings, Tracker};
 use crate::transaction::checkout::CheckOut;
 use crate::transaction::locks::Ticket;
 use crate::transaction::waiters::{Name, Waiter};
@@ -62,8 +62,8 @@ pub enum Message {
     Connection(Box<Arrival>),
     /// A client of the sender, to be served here from now on.
     MovedClient(Box<MovedClient>),
-    /// What has changed, for clients over there that track keys.
-    Changed(Box<Messages>),
+    /// Wakes the receiver, as there are invalidations in its [`Inbox`](crate::tracking::Inbox).
+    Changed,
     /// Bookkeeping for the other core, without an answer.
     Notice(Box<Notice>),
     /// A question of an administrative task, such as INFO's: see [`fanout`](super::fanout).
@@ -137,7 +137,7 @@ pub enum Notice {
     /// A client with client-side caching has read keys of the receiver.
     KeysRead {
         keys: Vec<Box<[u8]>>,
-        reader: Tracker,
+        reader: Reader,
     },
     /// CLIENT TRACKING with BCAST begins and ends.
     TracksPrefixes(SocketId, Settings),
@@ -186,17 +186,18 @@ pub struct Arrival {
 
 impl Shard {
     pub fn on_message(&mut self, io: &mut ShardIo, from: usize, message: Message) {
+        self.receive_invalidations(io);
         match message {
             Message::Requests(batch) => self.on_requests(io, from, batch),
             Message::Replies(batch) => self.deliver(io, batch),
             Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
             Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),
-            Message::CheckIn(checkout) => self.on_check_in(io, from, checkout),
+            Message::CheckIn(checkout) => self.on_check_in(io, checkout),
             Message::Publications(batch) => self.on_publications(io, from, batch),
             Message::Published(batch) => self.on_published(batch),
-            Message::Changed(messages) => self.on_told(io, from, &messages),
+            Message::Changed => {}
             Message::ReadyKey(offer) => self.on_ready_key(io, offer),
-            Message::ReadyKeyBack(offer) => self.on_ready_key_back(io, from, *offer),
+            Message::ReadyKeyBack(offer) => self.on_ready_key_back(io, *offer),
             Message::Connection(arrival) => self.on_arrival(io, *arrival),
             Message::MovedClient(moved) => self.on_moved_client(io, *moved),
             Message::Notice(notice) => self.on_notice(io, from, *notice),

@@ -18,7 +18,7 @@ use crate::runtime::REPLICATION;
 use crate::session::batch::{Batch, Origin, Request, Response};
 use crate::session::client::{Client, Kept, PauseReason};
 use crate::slots;
-use crate::tracking::Tracker;
+use crate::tracking::Reader;
 use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
 use crate::transaction::locks::{Claims, Mode};
 
@@ -459,10 +459,10 @@ impl Shard {
         };
         let response = self.run_handler(&call, args, out);
         if !self.data.keyspace.changes.is_empty() {
-            self.process_key_changes(io, Some((from, request.origin.socket)));
+            self.process_request_changes(io, (from, request.origin.socket), request.origin.sequence);
         }
         if call.tracks {
-            self.remember_reads(io, call.id, args, Tracker { core: from, socket: request.origin.socket });
+            self.remember_reads(io, &call, args, Reader::new(from, request.origin.socket, request.origin.sequence));
         }
         if from == REPLICATION {
             // A client's core counts the commands that it has sent on; the replication executor has no figures of commands.

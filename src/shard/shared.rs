@@ -18,6 +18,7 @@ use crate::journal::log::Sequencer;
 use crate::observe::commandlog;
 use crate::script::Registry;
 use crate::slots::SlotMap;
+use crate::tracking::{Inbox, Routes};
 
 /// What all executors may look at: identity, and a few counters that are written rarely.
 pub struct Shared {
@@ -69,6 +70,8 @@ pub struct Shared {
     /// Scripts that hold locks and have passed `busy-reply-threshold`.
     pub busy_scripts: AtomicUsize,
     pub long_scripts: LongScripts,
+    /// The redirections of client-side caching.
+    pub(super) routes: Routes,
     /// Where the HTTP server connects, if there is one.
     pub in_process: Option<Arc<InProcess>>,
     /// The main thread, which starts executors.
@@ -89,6 +92,8 @@ pub(super) struct PerShard {
     pub changes: AtomicU64,
     /// Replies wait there for more to be on disk.
     pub awaits_disk: AtomicBool,
+    /// Invalidations for its clients.
+    pub inbox: Inbox,
 }
 
 impl Shared {
@@ -121,6 +126,7 @@ impl Shared {
             on_disk: AtomicU64::new(0),
             disk_trouble: AtomicU8::new(0),
             starter,
+            routes: Routes::default(),
             in_process: None,
             scripts: Arc::default(),
             busy_scripts: AtomicUsize::new(0),

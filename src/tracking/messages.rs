@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use hashbrown::HashSet;
 
+use super::Tracker;
 use crate::base::memory::{self, Uncounted};
 use crate::resp::{Out, Proto, Writer};
 use crate::runtime::SocketId;
@@ -32,6 +33,10 @@ impl Text {
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
+
+    pub fn value(&self) -> Value<'_> {
+        if self.evicted { Value::Evicted(&self.bytes) } else { Value::Text(&self.bytes) }
+    }
 }
 
 /// Why a client is told something.
@@ -43,8 +48,19 @@ pub enum Reason {
     Own,
     /// It listens to all keys with a prefix.
     Broadcast,
-    /// The client on this socket of the sending core redirects its messages to it.
-    Redirected(SocketId),
+    /// This client redirects its messages to it.
+    Redirected(Tracker),
+}
+
+/// Where an invalidation goes among the replies that its client still waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// Before all of them.
+    First,
+    /// Right after the reply with this sequence number; first, if that reply is out.
+    After(u32),
+    /// After all of them.
+    Last,
 }
 
 /// One message to a client.
@@ -52,9 +68,16 @@ pub enum Reason {
 pub struct Notice {
     pub socket: SocketId,
     pub reason: Reason,
-    /// Where its text is; `None` for [`Value::Anything`].
-    text: Option<Range<usize>>,
+    pub place: Place,
+    /// Where its text is; `None` for [`Value::Anything`]. The texts of a list stay below [`MESSAGE_BYTES`].
+    text: Option<Range<u32>>,
     evicted: bool,
+}
+
+impl Notice {
+    fn text(&self) -> Option<Range<usize>> {
+        self.text.as_ref().map(|text| text.start as usize..text.end as usize)
+    }
 }
 
 /// What has changed.
@@ -73,7 +96,7 @@ pub struct Messages {
     bytes: Vec<u8>,
     list: Vec<Notice>,
     /// The text added last, and where it is.
-    last: Option<(u64, Range<usize>)>,
+    last: Option<(u64, Range<u32>)>,
     /// Too many have come; those who were told so.
     crowded: Option<HashSet<(SocketId, Reason)>>,
     /// The memory that names evicted keys.
@@ -89,47 +112,53 @@ impl Messages {
         self.list.len()
     }
 
-    pub fn add(&mut self, socket: SocketId, reason: Reason, text: &Text) {
-        if let Some(told) = &mut self.crowded {
-            // A client's own change is as good a reason as another's when any key may be meant.
-            let reason = if reason == Reason::Own { Reason::Read } else { reason };
-            if told.insert((socket, reason)) {
-                self.list.push(Notice { socket, reason, text: None, evicted: false });
-            }
-            return;
+    /// The memory of the texts and the list.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len() + self.list.len() * size_of::<Notice>()
+    }
+
+    pub fn add(&mut self, socket: SocketId, reason: Reason, place: Place, text: &Text) {
+        if self.crowded.is_some() {
+            return self.add_anything(socket, reason);
         }
         let before = memory::thread_bytes();
         let _ahead = text.evicted.then(|| Uncounted::ahead(self.bytes.len() + 2 * text.bytes.len()));
         let range = match &self.last {
             Some((serial, range)) if *serial == text.serial => range.clone(),
-            Some(_) | None => {
-                let start = self.bytes.len();
-                self.bytes.extend_from_slice(&text.bytes);
-                start..self.bytes.len()
-            }
+            Some(_) | None => self.keep_text(&text.bytes),
         };
         self.last = Some((text.serial, range.clone()));
-        self.list.push(Notice { socket, reason, text: Some(range), evicted: text.evicted });
+        self.list.push(Notice { socket, reason, place, text: Some(range), evicted: text.evicted });
         // With evicted keys in them, the buffers grow for those, whoever is the last to come.
         if text.evicted || !self.uncounted.is_empty() {
             self.uncounted.add_since(before);
         }
-        if self.bytes.len() + self.list.len() * size_of::<Notice>() > MESSAGE_BYTES {
-            self.crowd();
+        if self.bytes() > MESSAGE_BYTES {
+            *self = Messages::covering(std::slice::from_ref(self));
         }
     }
 
-    /// Replaces all messages by one that covers everything for each of their clients.
-    fn crowd(&mut self) {
-        let _until_freed = std::mem::take(&mut self.uncounted);
-        let list = std::mem::take(&mut self.list);
-        self.bytes = Vec::new();
-        self.last = None;
-        self.crowded = Some(HashSet::new());
-        let nothing = Text { bytes: Vec::new(), serial: 0, evicted: false };
-        for notice in list {
-            self.add(notice.socket, notice.reason, &nothing);
+    fn keep_text(&mut self, text: &[u8]) -> Range<u32> {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(text);
+        start as u32..self.bytes.len() as u32
+    }
+
+    fn add_anything(&mut self, socket: SocketId, reason: Reason) {
+        // A client's own change is as good a reason as another's when any key may be meant.
+        let reason = if reason == Reason::Own { Reason::Read } else { reason };
+        if self.crowded.get_or_insert_default().insert((socket, reason)) {
+            self.list.push(Notice { socket, reason, place: Place::Last, text: None, evicted: false });
         }
+    }
+
+    /// One message that covers every key for each client of these batches.
+    pub(super) fn covering(batches: &[Messages]) -> Messages {
+        let mut summary = Messages::default();
+        for notice in batches.iter().flat_map(|batch| &batch.list) {
+            summary.add_anything(notice.socket, notice.reason);
+        }
+        summary
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Notice, Value<'_>)> {
@@ -140,7 +169,7 @@ impl Messages {
     pub fn range(&self, numbers: Range<usize>) -> impl Iterator<Item = (&Notice, Value<'_>)> {
         let end = numbers.end.min(self.list.len());
         let list = &self.list[numbers.start.min(end)..end];
-        let value = |notice: &Notice| match notice.text.clone() {
+        let value = |notice: &Notice| match notice.text() {
             Some(at) if notice.evicted => Value::Evicted(&self.bytes[at]),
             Some(at) => Value::Text(&self.bytes[at]),
             None => Value::Anything,
@@ -157,11 +186,7 @@ impl Messages {
                 // What changes from here on is to be told again.
                 told.remove(&(socket, notice.reason));
             }
-            notice.text = notice.text.map(|range| {
-                let start = mine.bytes.len();
-                mine.bytes.extend_from_slice(&bytes[range]);
-                start..mine.bytes.len()
-            });
+            notice.text = notice.text().map(|range| mine.keep_text(&bytes[range]));
             mine.list.push(notice);
         }
         (!mine.is_empty()).then_some(mine)
@@ -219,10 +244,10 @@ mod tests {
         let (mut texts, mut messages) = (Texts::default(), Messages::default());
         let both = texts.keys([&b"a"[..], b"bc"].into_iter());
         let one = texts.keys([&b"a"[..]].into_iter());
-        messages.add(socket(1), Reason::Read, &both);
-        messages.add(socket(2), Reason::Own, &both);
+        messages.add(socket(1), Reason::Read, Place::Last, &both);
+        messages.add(socket(2), Reason::Own, Place::Last, &both);
         let kept = messages.bytes.len();
-        messages.add(socket(1), Reason::Broadcast, &one);
+        messages.add(socket(1), Reason::Broadcast, Place::Last, &one);
         assert_eq!((kept, messages.bytes.len()), (both.bytes.len(), both.bytes.len() + one.bytes.len()));
         let text = Some("*2 $1 a $2 bc ".to_owned());
         let last = (1, Reason::Broadcast, Some("*1 $1 a ".to_owned()));
@@ -236,20 +261,21 @@ mod tests {
     #[test]
     fn too_many_become_one_a_client() {
         let (mut texts, mut messages) = (Texts::default(), Messages::default());
+        let origin = Tracker { core: 1, socket: socket(7) };
         let large = vec![b'k'; 1024 * 1024];
         for n in 0..40 {
             let text = texts.keys(std::iter::once(&large[..]));
-            messages.add(socket(n % 2), if n % 4 == 0 { Reason::Own } else { Reason::Read }, &text);
+            messages.add(socket(n % 2), if n % 4 == 0 { Reason::Own } else { Reason::Read }, Place::Last, &text);
         }
-        messages.add(socket(2), Reason::Redirected(socket(7)), &texts.text(b"_\r\n".to_vec()));
-        let expected = [(0, Reason::Read, None), (1, Reason::Read, None), (2, Reason::Redirected(socket(7)), None)];
+        messages.add(socket(2), Reason::Redirected(origin), Place::Last, &texts.text(b"_\r\n".to_vec()));
+        let expected = [(0, Reason::Read, None), (1, Reason::Read, None), (2, Reason::Redirected(origin), None)];
         assert_eq!(listed(&messages), expected);
         assert!(messages.bytes.capacity() < MESSAGE_BYTES);
         // Who has been told is told again of what changes from then on.
         let change = texts.keys(std::iter::once(&b"k"[..]));
         let mine = messages.take_of(socket(0), 0).expect("one");
         assert_eq!(listed(&mine), expected[..1]);
-        (0..2).for_each(|index| messages.add(socket(index), Reason::Read, &change));
+        (0..2).for_each(|index| messages.add(socket(index), Reason::Read, Place::Last, &change));
         assert_eq!(listed(&messages), [&expected[1..], &expected[..1]].concat());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Tracker;
+use super::{Reason, Route, Tracker};
 
 /// What a client is told about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,35 @@ pub struct Settings {
     pub prefixes: BTreeSet<Vec<u8>>,
 }
 
+/// The part of a client's settings that decides which invalidations it gets.
+#[derive(Clone, Copy, Debug)]
+pub struct Interest {
+    broadcast: bool,
+    noloop: bool,
+}
+
+impl Interest {
+    pub fn wants(self, reason: Reason) -> bool {
+        match reason {
+            Reason::Read => !self.broadcast,
+            Reason::Own => !self.broadcast && !self.noloop,
+            Reason::Broadcast => self.broadcast,
+            Reason::Redirected(_) => false,
+        }
+    }
+}
+
 impl Settings {
+    pub fn interest(&self) -> Interest {
+        Interest { broadcast: self.mode == Mode::Broadcast, noloop: self.noloop }
+    }
+
+    /// The route of `client`, which has these settings, if it redirects to another client.
+    pub fn route(&self, client: Tracker) -> Option<Route> {
+        let target = self.redirect?.target.filter(|target| *target != client)?;
+        Some(Route { target, interest: self.interest() })
+    }
+
     /// Whether a command that reads now is to be remembered.
     pub fn remembers(&self) -> bool {
         match self.mode {

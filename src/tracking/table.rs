@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::ops::Range;
 
-use hashbrown::hash_map::Entry as MapEntry;
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 
 use super::Tracker;
@@ -23,19 +22,45 @@ const FEW: usize = 8;
 /// Slots whose keys are counted together.
 const GROUP_SLOTS: u16 = 128;
 
+/// A client's latest read of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reader {
+    core: u32,
+    socket: SocketId,
+    /// The number of the reply in the client's reply queue.
+    pub sequence: u32,
+}
+
+impl Reader {
+    pub fn new(core: ExecutorId, socket: SocketId, sequence: u32) -> Reader {
+        Reader { core: core as u32, socket, sequence }
+    }
+
+    pub fn tracker(self) -> Tracker {
+        Tracker { core: self.core as ExecutorId, socket: self.socket }
+    }
+
+    /// The same for all clients that have had this place among the sockets of a core.
+    fn seat(self) -> (u32, u32) {
+        (self.core, self.socket.index)
+    }
+}
+
 /// The clients that have read one key.
 #[derive(Clone, Debug)]
 pub enum Readers {
-    Few(Vec<Tracker>),
-    /// By core and place among its sockets, the generation of the socket.
-    Many(HashMap<(ExecutorId, u32), u32>),
+    Few(Vec<Reader>),
+    /// By core and place among its sockets: the generation of the socket, and the sequence number.
+    Many(HashMap<(u32, u32), (u32, u32)>),
+}
+
+impl Default for Readers {
+    fn default() -> Readers {
+        Readers::Few(Vec::new())
+    }
 }
 
 impl Readers {
-    fn new(tracker: Tracker) -> Readers {
-        Readers::Few(vec![tracker])
-    }
-
     pub fn len(&self) -> usize {
         match self {
             Readers::Few(readers) => readers.len(),
@@ -48,42 +73,34 @@ impl Readers {
     }
 
     /// Adds a client, in place of an earlier one on the same socket. Whether there is one more now.
-    fn add(&mut self, tracker: Tracker) -> bool {
+    pub fn add(&mut self, reader: Reader) -> bool {
+        let entry = |reader: &Reader| (reader.seat(), (reader.socket.generation, reader.sequence));
         match self {
             Readers::Few(readers) => {
-                let same =
-                    |known: &&mut Tracker| known.core == tracker.core && known.socket.index == tracker.socket.index;
-                if let Some(known) = readers.iter_mut().find(same) {
-                    *known = tracker;
+                if let Some(known) = readers.iter_mut().find(|known| known.seat() == reader.seat()) {
+                    *known = reader;
                     return false;
                 }
                 if readers.len() < FEW {
-                    readers.push(tracker);
-                    return true;
+                    readers.push(reader);
+                } else {
+                    *self = Readers::Many(readers.iter().chain([&reader]).map(entry).collect());
                 }
-                let place = |known: &Tracker| ((known.core, known.socket.index), known.socket.generation);
-                *self = Readers::Many(readers.iter().chain([&tracker]).map(place).collect());
                 true
             }
-            Readers::Many(readers) => match readers.entry((tracker.core, tracker.socket.index)) {
-                MapEntry::Occupied(mut known) => {
-                    known.insert(tracker.socket.generation);
-                    false
-                }
-                MapEntry::Vacant(place) => {
-                    place.insert(tracker.socket.generation);
-                    true
-                }
-            },
+            Readers::Many(readers) => {
+                let (seat, read) = entry(&reader);
+                readers.insert(seat, read).is_none()
+            }
         }
     }
 
-    pub fn for_each(&self, mut f: impl FnMut(Tracker)) {
+    pub fn for_each(&self, mut f: impl FnMut(Reader)) {
         match self {
-            Readers::Few(readers) => readers.iter().for_each(|tracker| f(*tracker)),
+            Readers::Few(readers) => readers.iter().copied().for_each(f),
             Readers::Many(readers) => {
-                for (&(core, index), &generation) in readers {
-                    f(Tracker { core, socket: SocketId { index, generation } });
+                for (&(core, index), &(generation, sequence)) in readers {
+                    f(Reader { core, socket: SocketId { index, generation }, sequence });
                 }
             }
         }
@@ -159,20 +176,25 @@ impl Table {
     }
 
     /// Notes that a client has read a key.
-    pub fn remember(&mut self, key: &[u8], tracker: Tracker) {
+    pub fn remember(&mut self, key: &[u8], reader: Reader) {
         let slot = slot_of(key);
         let Part { entries, hasher, items } = self.parts.entry(slot).or_default();
         let hash = hasher.hash_one(key);
         let (new_keys, new_items) = match entries.find_mut(hash, |entry| *entry.key == *key) {
-            Some(entry) => (0, usize::from(entry.readers.add(tracker))),
+            Some(entry) => (0, usize::from(entry.readers.add(reader))),
             None => {
-                let entry = Entry { key: key.into(), readers: Readers::new(tracker) };
+                let entry = Entry { key: key.into(), readers: Readers::Few(vec![reader]) };
                 entries.insert_unique(hash, entry, |entry| hasher.hash_one(&*entry.key));
                 (1, 1)
             }
         };
         *items += new_items;
         self.counts.add(slot, new_keys, new_items);
+    }
+
+    pub fn readers(&self, slot: u16, key: &[u8]) -> Option<&Readers> {
+        let Part { entries, hasher, .. } = self.parts.get(&slot)?;
+        entries.find(hasher.hash_one(key), |entry| *entry.key == *key).map(|entry| &entry.readers)
     }
 
     /// Forgets a key; who had read it.

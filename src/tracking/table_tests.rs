@@ -4,13 +4,15 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn tracker(core: ExecutorId, index: u32, generation: u32) -> Tracker {
-    Tracker { core, socket: SocketId { index, generation } }
+fn tracker(core: ExecutorId, index: u32, generation: u32) -> Reader {
+    Reader::new(core, SocketId { index, generation }, generation + 7)
 }
 
 fn listed(readers: &Readers) -> BTreeMap<(ExecutorId, u32), u32> {
     let mut list = BTreeMap::new();
-    readers.for_each(|Tracker { core, socket }| {
+    readers.for_each(|reader| {
+        let Tracker { core, socket } = reader.tracker();
+        assert_eq!(reader.sequence, socket.generation + 7, "the sequence number of the latest read");
         assert_eq!(list.insert((core, socket.index), socket.generation), None, "each socket once");
     });
     assert_eq!(list.len(), readers.len());
@@ -59,7 +61,7 @@ fn a_full_slot_is_not_spared_at_the_cost_of_the_others() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Remember(u8, Tracker),
+    Remember(u8, Reader),
     Take(u8),
     TakeAny(u64),
     /// The slots from this one on go to another table and come back.
@@ -88,7 +90,7 @@ proptest! {
             match step {
                 Step::Remember(key, tracker) => {
                     table.remember(&name(key), tracker);
-                    let place = (tracker.core, tracker.socket.index);
+                    let place = (tracker.tracker().core, tracker.socket.index);
                     model.entry(name(key)).or_default().insert(place, tracker.socket.generation);
                 }
                 Step::Take(key) => {

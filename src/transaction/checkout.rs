@@ -2,6 +2,8 @@
 //!
 //! A [`CheckOut`] travels to the owner of its keys, comes back with their entries, and goes there again to check them in.
 
+use hashbrown::HashMap;
+
 use super::locks::{Claims, LockKey, Mode, Ticket};
 use super::waiters::Name;
 use super::watch::Watched;
@@ -10,6 +12,7 @@ use crate::keyspace::{Borrowed, Changes, Hasher, KeyHash, Keyspace};
 use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::slots::SlotMap;
+use crate::tracking::Readers;
 
 /// A key as the lock table knows it. Databases are not told apart, as a few commands reach into another one than the client's.
 pub fn lock_key(hash: KeyHash) -> LockKey {
@@ -63,6 +66,8 @@ pub struct CheckOut {
     pub unsaved: bool,
     /// What was done to the keys, for the owner to tell.
     pub changes: Changes,
+    /// The tracking clients that have read those keys which may change.
+    pub readers: HashMap<Box<[u8]>, Readers>,
     /// A key of the owner whose waiters are to be served from here on.
     pub resumes: Option<Name>,
 }
@@ -86,6 +91,7 @@ impl CheckOut {
             broken: false,
             unsaved: false,
             changes: Changes::default(),
+            readers: HashMap::new(),
             resumes: None,
         }
     }
@@ -118,6 +124,12 @@ impl CheckOut {
             watched: self.watched.clone(),
             ..CheckOut::new(self.author)
         }
+    }
+
+    /// The keys that may change, each with its slot.
+    pub fn writable_keys(&self) -> impl Iterator<Item = (u16, &[u8])> {
+        let writable = self.keys.iter().filter(|key| key.changes);
+        writable.map(|key| (key.hash.slot, &self.bytes[key.start..key.start + key.length]))
     }
 
     /// On the owner: takes the entries along. Those that may change go first: a key that is named twice must not be lent and then moved.

@@ -2,26 +2,36 @@
 //! tell them.
 //!
 //! Guarantees
-//! - what is told to a client is behind the answers that earlier commands of it got, or still wait for: a client never takes a value for
-//!   current that a message has declared old
-//! - what a client's own command changed is told right behind the answer where everything is local, and at the end of the tick otherwise
+//! - an invalidation comes after the reply to the read that it outdates, so a client never keeps an old value
+//! - it comes before every reply and message that follows from the write, on whichever shard: the job of a blocked
+//!   client, a published message, a keyspace event, the reply to a later command. Only a reply that is outstanding
+//!   from before the read, or is half written, can still precede it
+//! - as in Redis, a client's own change follows the reply to its command, and `BCAST` reports the keys of a tick at
+//!   the end of that tick
 //! - a flush is told once, after every core has done its part of it
 //! - a client that does not read takes no more memory than [`OUTPUT_PAUSE_BYTES`] by what others change
 //!
 //! A command of a client without tracking pays nothing beyond the branch of the gates.
 
+mod borrowed;
+
 use std::sync::atomic::Ordering;
+
+use hashbrown::HashMap;
 
 use crate::base::memory::{self, Uncounted};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Flags, keys};
-use crate::resp::{Args, Proto, Writer};
+use crate::resp::{Args, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
+use crate::shard::call::Call;
 use crate::shard::key_changes::Author;
-use crate::shard::limits::{FORGOTTEN_AT_ONCE, FORGOTTEN_IN_BACKGROUND, OUTBOX_BATCHES, OUTPUT_PAUSE_BYTES};
+use crate::shard::limits::{FORGOTTEN_AT_ONCE, FORGOTTEN_IN_BACKGROUND, OUTPUT_PAUSE_BYTES};
 use crate::shard::{Message, Notice, Shard, ShardIo};
-use crate::tracking::{self, Messages, Mode, Prefixes, Reason, Redirect, Settings, Table, Text, Texts, Tracker, Value};
+use crate::tracking::{
+    self, Messages, Place, Prefixes, Reader, Readers, Reason, Redirect, Settings, Table, Text, Texts, Tracker, Value,
+};
 use crate::types::dice::Dice;
 
 /// The channel that messages for a client of RESP2 seem to come from.
@@ -39,9 +49,14 @@ pub struct Caching {
     /// Clients of this core that track.
     pub clients: usize,
     texts: Texts,
-    /// What is to be told to the clients of each core.
+    /// The readers of the keys that this shard has borrowed for writing.
+    borrowed: HashMap<Box<[u8]>, Readers>,
+    /// Invalidations for the clients of other shards, by shard.
     outgoing: Vec<Messages>,
-    /// So many of the messages for this core's own clients are not for the client at work.
+    has_outgoing: bool,
+    /// Invalidations for clients of this shard that were running a command, or are gone.
+    deferred: Messages,
+    /// How many of those are not for the client that is running a command now.
     passed_over: usize,
     /// Flushes begun here.
     flushes_begun: u64,
@@ -58,7 +73,10 @@ impl Caching {
             prefixes: Prefixes::default(),
             clients: 0,
             texts: Texts::default(),
+            borrowed: HashMap::new(),
             outgoing: Vec::new(),
+            has_outgoing: false,
+            deferred: Messages::default(),
             passed_over: 0,
             flushes_begun: 0,
             flushes: Vec::new(),
@@ -75,8 +93,14 @@ impl Caching {
         !self.table.is_empty() || !self.prefixes.is_empty()
     }
 
-    fn tell(&mut self, to: Tracker, reason: Reason, text: &Text) {
-        self.outgoing[to.core].add(to.socket, reason, text);
+    fn queue(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {
+        self.outgoing[to.core].add(to.socket, reason, place, text);
+        self.has_outgoing = true;
+    }
+
+    /// Whether a flush that this shard has done still waits for the notices of other shards.
+    pub fn awaits_flush(&self, flush: FlushId) -> bool {
+        self.flushes.iter().any(|(known, _)| *known == flush)
     }
 }
 
@@ -95,14 +119,8 @@ impl Shard {
     /// Remembers that a client has read the keys of a command. Of keys of other cores, which visit this one, their owners are told: they
     /// hear of it before their keys come home, so no change of them comes in between.
     #[cold]
-    pub(in crate::shard) fn remember_reads(
-        &mut self,
-        io: &mut ShardIo,
-        id: CommandId,
-        args: &Args<'_>,
-        tracker: Tracker,
-    ) {
-        let command = self.commands.get(id);
+    pub(in crate::shard) fn remember_reads(&mut self, io: &mut ShardIo, call: &Call, args: &Args<'_>, reader: Reader) {
+        let command = self.commands.get(call.id);
         if !command.flags.has(Flags::READONLY) || command.flags.has(Flags::PUBSUB) {
             return;
         }
@@ -111,7 +129,7 @@ impl Shard {
         let found = keys::for_each_key(command, args, |index| {
             let key = args.get(index);
             match slots.core_of_key(key) {
-                owner if owner == own => table.remember(key, tracker),
+                owner if owner == own => table.remember(key, reader),
                 owner => {
                     others.resize_with(slots.cores(), Vec::new);
                     others[owner].push(key.into());
@@ -122,12 +140,13 @@ impl Shard {
             return; // the handler has refused arguments that name no keys
         }
         for (owner, keys) in others.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
-            self.notify(io, owner, Notice::KeysRead { keys, reader: tracker });
+            self.remember_borrowed_reads(call.database, &keys, reader);
+            self.notify(io, owner, Notice::KeysRead { keys, reader });
         }
         self.keep_table();
     }
 
-    pub(in crate::shard) fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Tracker) {
+    pub(in crate::shard) fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Reader) {
         keys.iter().for_each(|key| self.caching.table.remember(key, reader));
         self.keep_table();
     }
@@ -150,23 +169,50 @@ impl Shard {
         self.bound_table(FORGOTTEN_AT_ONCE);
     }
 
-    /// Notes what is to be told of a changed key.
-    pub(in crate::shard) fn invalidate(&mut self, key: &[u8], author: Option<Author>, cause: Cause) {
+    /// Invalidates a changed key of this shard. `own` is where the author's invalidation goes, if it has read the key.
+    pub(in crate::shard) fn invalidate(&mut self, key: &[u8], author: Option<Author>, own: Place, cause: Cause) {
+        let readers = self.caching.table.take(key);
+        self.invalidate_for(readers, key, author, own, cause);
+    }
+
+    fn invalidate_for(
+        &mut self,
+        readers: Option<Readers>,
+        key: &[u8],
+        author: Option<Author>,
+        own: Place,
+        cause: Cause,
+    ) {
         let author = author.map(|(core, socket)| Tracker { core, socket });
-        let caching = &mut self.caching;
-        if !caching.prefixes.is_empty() {
+        if !self.caching.prefixes.is_empty() {
             // As in Redis, expiry has no author here, and one below.
             let author = if cause == Cause::Command { author } else { None };
-            caching.prefixes.note(key, author, cause == Cause::Eviction);
+            self.caching.prefixes.note(key, author, cause == Cause::Eviction);
         }
-        if let Some(readers) = caching.table.take(key) {
-            let mut text = caching.texts.keys(std::iter::once(key));
-            text.evicted = cause == Cause::Eviction;
-            readers.for_each(|reader| {
-                let own = author == Some(reader) && cause != Cause::Eviction;
-                let reason = if own { Reason::Own } else { Reason::Read };
-                caching.tell(reader, reason, &text);
-            });
+        let Some(readers) = readers else { return };
+        let mut text = self.caching.texts.keys(std::iter::once(key));
+        text.evicted = cause == Cause::Eviction;
+        readers.for_each(|reader| {
+            if author == Some(reader.tracker()) && cause != Cause::Eviction {
+                self.send_invalidation(reader.tracker(), Reason::Own, own, &text);
+            } else {
+                self.send_invalidation(reader.tracker(), Reason::Read, Place::After(reader.sequence), &text);
+            }
+        });
+    }
+
+    /// Sends an invalidation to a client, or to the target of its redirection. A client of this shard gets it at once.
+    fn send_invalidation(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {
+        let (to, reason, place) = match self.shared.routes.get(to) {
+            Some(route) if route.interest.wants(reason) => (route.target, Reason::Redirected(to), Place::First),
+            Some(_) => return,
+            None => (to, reason, place),
+        };
+        if to.core != self.id {
+            return self.caching.queue(to, reason, place, text);
+        }
+        if !self.deliver_to(to.socket, reason, place, text.value()) {
+            self.caching.deferred.add(to.socket, reason, place, text);
         }
     }
 
@@ -179,14 +225,16 @@ impl Shard {
         // A core that takes over the slots of others has their keys before the number of active ones falls.
         let shares = if self.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.shared.active_shards() };
         let limit = (limit / shares as u64).max(1) as usize;
-        let caching = &mut self.caching;
         for _ in 0..most {
+            let caching = &mut self.caching;
             if caching.table.keys() <= limit {
                 return;
             }
             if let Some((key, readers)) = caching.table.take_any(caching.dice.roll()) {
                 let text = caching.texts.keys(std::iter::once(&*key));
-                readers.for_each(|reader| caching.tell(reader, Reason::Read, &text));
+                readers.for_each(|reader| {
+                    self.send_invalidation(reader.tracker(), Reason::Read, Place::After(reader.sequence), &text);
+                });
             }
         }
     }
@@ -238,7 +286,7 @@ impl Shard {
         let sockets: Vec<SocketId> = tracks.map(|connection| connection.client.socket).collect();
         for socket in sockets {
             self.with_connection(socket, |shard, connection| {
-                shard.tell_changed(&mut connection.client, Value::Anything)
+                shard.tell_changed(&mut connection.client, Place::Last, Value::Anything)
             });
         }
     }
@@ -250,15 +298,15 @@ impl Shard {
         if client.paused_by.has(PauseReason::WORKING) {
             return; // it has only begun
         }
+        client.output.replies.skip_sequence();
         self.end_caching(client, Some(id));
         if client.output.muted {
             return; // its output is about to be cut off, and the message with it
         }
-        let (own, from) = (self.id, self.caching.passed_over);
-        let mine = self.caching.outgoing[own].take_of(client.socket, from);
-        self.caching.passed_over = self.caching.outgoing[own].len();
+        let mine = self.caching.deferred.take_of(client.socket, self.caching.passed_over);
+        self.caching.passed_over = self.caching.deferred.len();
         for (notice, value) in mine.iter().flat_map(Messages::iter) {
-            self.tell_for(client, notice.reason, value);
+            self.tell_for(client, notice.reason, notice.place, value);
         }
     }
 
@@ -269,6 +317,7 @@ impl Shard {
             self.clients.ready_output(client);
             client.output.ready.append(&held);
         }
+        client.output.replies.skip_sequence();
         // The last command of a block is not the last of the client: that is EXEC.
         let id = if reason.has(PauseReason::TRANSACTION) { None } else { client.traffic.last_command };
         self.end_caching(client, id);
@@ -286,40 +335,55 @@ impl Shard {
         }
     }
 
-    /// At the end of a tick everything that is to be told leaves.
+    /// Delivers what waits for the end of the tick to the clients of this shard.
     pub(super) fn tell_changes(&mut self, io: &mut ShardIo) {
-        let caching = &mut self.caching;
-        if !caching.prefixes.is_quiet() {
-            let (outgoing, texts) = (&mut caching.outgoing, &mut caching.texts);
-            caching.prefixes.tell(texts, |to, text| outgoing[to.core].add(to.socket, Reason::Broadcast, text));
-        }
-        let own = std::mem::take(&mut caching.outgoing[self.id]);
-        caching.passed_over = 0;
-        self.on_told(io, self.id, &own);
-        for core in (0..self.shards()).filter(|core| *core != self.id) {
-            if self.caching.outgoing[core].is_empty() {
-                continue;
-            }
-            if io.outbox_len(core) > OUTBOX_BATCHES {
-                // What waits for a core that is behind grows in one piece, up to the limit of such a piece.
-                continue;
-            }
-            let messages = std::mem::take(&mut self.caching.outgoing[core]);
-            io.post(core, Message::Changed(Box::new(messages)));
+        self.post_invalidations(io);
+        self.receive_invalidations(io);
+    }
+
+    /// Puts the invalidations for other shards into their inboxes. Due before any message or reply leaves this shard.
+    #[inline]
+    pub(in crate::shard) fn post_invalidations(&mut self, io: &mut ShardIo) {
+        if self.caching.has_outgoing | !self.caching.prefixes.is_quiet() {
+            self.fill_inboxes(io);
         }
     }
 
-    /// Hands a core's messages to the clients they are for.
-    pub(in crate::shard) fn on_told(&mut self, io: &mut ShardIo, from: usize, messages: &Messages) {
-        for (tracking::Notice { socket, reason, .. }, value) in messages.iter() {
-            let Reason::Redirected(origin) = *reason else {
-                self.with_connection(*socket, |shard, connection| {
-                    shard.tell_for(&mut connection.client, *reason, value);
-                });
-                continue;
-            };
-            if !self.tell_target(*socket, value) {
-                self.notify(io, from, Notice::RedirectLost(origin));
+    #[cold]
+    fn fill_inboxes(&mut self, io: &mut ShardIo) {
+        let (mut prefixes, mut texts) =
+            (std::mem::take(&mut self.caching.prefixes), std::mem::take(&mut self.caching.texts));
+        prefixes.tell(&mut texts, |to, text| self.send_invalidation(to, Reason::Broadcast, Place::Last, text));
+        (self.caching.prefixes, self.caching.texts) = (prefixes, texts);
+        self.caching.has_outgoing = false;
+        for (core, outgoing) in self.caching.outgoing.iter_mut().enumerate() {
+            if !outgoing.is_empty() && self.shared.of(core).inbox.put(std::mem::take(outgoing)) {
+                io.post(core, Message::Changed);
+            }
+        }
+    }
+
+    /// Delivers the invalidations that wait for clients of this shard. Due before each request and each message is
+    /// handled, since that may be a consequence of the write.
+    #[inline]
+    pub(in crate::shard) fn receive_invalidations(&mut self, io: &mut ShardIo) {
+        if self.shared.of(self.id).inbox.is_filled() | !self.caching.deferred.is_empty() {
+            self.empty_inbox(io);
+        }
+    }
+
+    #[cold]
+    fn empty_inbox(&mut self, io: &mut ShardIo) {
+        let inbox = &self.shared.of(self.id).inbox;
+        let arrived = if inbox.is_filled() { inbox.take() } else { Vec::new() };
+        let deferred = std::mem::take(&mut self.caching.deferred);
+        self.caching.passed_over = 0;
+        for (notice, value) in std::iter::once(&deferred).chain(&arrived).flat_map(Messages::iter) {
+            let tracking::Notice { socket, reason, place, .. } = *notice;
+            if !self.deliver_to(socket, reason, place, value)
+                && let Reason::Redirected(origin) = reason
+            {
+                self.notify(io, origin.core, Notice::RedirectLost(origin.socket));
             }
         }
     }
@@ -328,39 +392,33 @@ impl Shard {
         self.with_connection(socket, |shard, connection| shard.lose_redirect(&mut connection.client));
     }
 
-    /// Tells the client that another one redirects to. Whether there is one: of a client that has quit only the last reply is still on its way.
-    fn tell_target(&mut self, target: SocketId, value: Value<'_>) -> bool {
-        let told = self.with_connection(target, |shard, connection| {
+    /// Gives a client of this shard an invalidation. Returns false if it has quit, is gone, or is running a command.
+    fn deliver_to(&mut self, socket: SocketId, reason: Reason, place: Place, value: Value<'_>) -> bool {
+        let delivered = self.with_connection(socket, |shard, connection| {
             let listens = !connection.client.paused_by.has(PauseReason::ENDING);
             if listens {
-                shard.push_change(&mut connection.client, value);
+                shard.tell_for(&mut connection.client, reason, place, value);
             }
             listens
         });
-        told.unwrap_or(false)
+        delivered.unwrap_or(false)
     }
 
-    /// Tells a client, if it still tracks in the way that the message is for.
-    fn tell_for(&mut self, client: &mut Client, reason: Reason, value: Value<'_>) {
-        let Some(settings) = &client.tracking else { return };
-        let listens = settings.mode == Mode::Broadcast;
-        let wanted = match reason {
-            Reason::Read => !listens,
-            Reason::Own => !listens && !settings.noloop,
-            Reason::Broadcast => listens,
-            Reason::Redirected(_) => false,
-        };
-        if wanted {
-            self.tell_changed(client, value);
+    /// Tells a client, if it is the target of a redirection or still tracks in the way that the message is for.
+    fn tell_for(&mut self, client: &mut Client, reason: Reason, place: Place, value: Value<'_>) {
+        if matches!(reason, Reason::Redirected(_)) {
+            self.push_change(client, place, value);
+        } else if client.tracking.as_ref().is_some_and(|settings| settings.interest().wants(reason)) {
+            self.tell_changed(client, place, value);
         }
     }
 
     /// Tells a client that tracks, or the one it redirects to.
-    fn tell_changed(&mut self, client: &mut Client, value: Value<'_>) {
+    fn tell_changed(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
         let Some(settings) = &client.tracking else { return };
         let Some(Redirect { target, .. }) = settings.redirect else {
             if client.session.proto == Proto::Resp3 {
-                self.push_change(client, value);
+                self.push_change(client, place, value);
             }
             return;
         };
@@ -369,19 +427,19 @@ impl Shard {
             Value::Anything => Value::Text(null(client.session.proto)),
             Value::Text(_) | Value::Evicted(_) => value,
         };
+        let origin = Tracker { core: self.id, socket: client.socket };
+        let reason = Reason::Redirected(origin);
         match (target, value) {
-            (Some(target), _) if target.core == self.id && target.socket == client.socket => {
-                self.push_change(client, value);
-            }
+            (Some(target), _) if target == origin => self.push_change(client, place, value),
             (Some(target), _) if target.core == self.id => {
-                if !self.tell_target(target.socket, value) {
+                if !self.deliver_to(target.socket, reason, Place::First, value) {
                     self.lose_redirect(client);
                 }
             }
             (Some(target), Value::Text(text) | Value::Evicted(text)) => {
                 let mut text = self.caching.texts.text(text.to_vec());
                 text.evicted = matches!(value, Value::Evicted(_));
-                self.caching.tell(target, Reason::Redirected(client.socket), &text);
+                self.caching.queue(target, reason, Place::First, &text);
             }
             (Some(_), Value::Anything) | (None, _) => self.lose_redirect(client),
         }
@@ -391,11 +449,11 @@ impl Shard {
     #[cold]
     pub(super) fn tell_missed(&mut self, client: &mut Client) {
         client.output.missed_changes = false;
-        self.push_change(client, Value::Anything);
+        self.push_change(client, Place::Last, Value::Anything);
     }
 
     /// Writes what has changed to a client, in the form that it understands, if there is one.
-    fn push_change(&mut self, client: &mut Client, value: Value<'_>) {
+    fn push_change(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
         if client.output.missed_changes {
             return;
         }
@@ -413,13 +471,13 @@ impl Shard {
             Value::Anything => null(client.session.proto),
         };
         if client.session.proto == Proto::Resp3 {
-            self.push(client, |out| {
+            self.push(client, place, |out| {
                 out.push(2);
                 out.bulk_str("invalidate");
                 out.raw(value);
             });
         } else if client.subscribed {
-            self.push(client, |out| {
+            self.push(client, place, |out| {
                 out.array(3);
                 out.bulk_str("message");
                 out.bulk_str(CHANNEL);
@@ -437,8 +495,9 @@ impl Shard {
         let Some(redirect) = client.tracking.as_mut().and_then(|settings| settings.redirect.as_mut()) else { return };
         redirect.target = None;
         let id = redirect.id as i64;
+        self.shared.routes.set(Tracker { core: self.id, socket: client.socket }, None);
         if client.session.proto == Proto::Resp3 {
-            self.push(client, |out| {
+            self.push(client, Place::Last, |out| {
                 out.push(2);
                 out.bulk_str("tracking-redir-broken");
                 out.int(id);
@@ -446,16 +505,28 @@ impl Shard {
         }
     }
 
-    /// Sends a client what is not an answer, behind every answer that it waits for.
-    fn push(&mut self, client: &mut Client, write: impl FnOnce(&mut Writer<'_>)) {
+    /// Writes a push into a client's output, never inside a reply.
+    fn push(&mut self, client: &mut Client, place: Place, write: impl FnOnce(&mut Writer<'_>)) {
         if client.output.overflowed || client.paused_by.has(PauseReason::ENDING) {
             return;
         }
         let proto = client.session.proto;
-        if client.paused_by.has(PauseReason::WORKING) {
-            write(&mut Writer::new(client.output.held.get_or_insert_default(), proto));
-        } else {
-            self.clients.write(client, |out| write(&mut Writer::new(out, proto)));
+        let write = |out: &mut Out| write(&mut Writer::new(out, proto));
+        let half_answered = client.block.running.as_mut().filter(|_| client.session.modes.in_block);
+        // The reply of a task or transaction has no place in the queue, and counts as the next one.
+        let follows_work = client.paused_by.has(PauseReason::WORKING)
+            && (place == Place::Last || place == Place::After(client.output.replies.next_sequence()));
+        match (half_answered, place) {
+            (Some(block), _) => write(&mut block.later),
+            _ if follows_work => write(client.output.held.get_or_insert_default()),
+            (None, Place::Last) => self.clients.write(client, write),
+            (None, Place::After(sequence)) if client.output.replies.contains(sequence) => {
+                client.output.replies.insert_after(sequence, write);
+            }
+            (None, Place::First | Place::After(_)) => {
+                self.clients.ready_output(client);
+                write(&mut client.output.ready);
+            }
         }
         let limits = &self.config.client_output_buffer_limit;
         let limit = if client.subscribed { limits.pubsub } else { limits.normal };

@@ -30,6 +30,7 @@ pub(super) const REFUSED_PROTECTED: &[u8] = b"-DENIED Redis is running in protec
 
 impl Shard {
     pub fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
+        self.receive_invalidations(io);
         match event {
             _ if self.migrate_pool.owns(&event) => self.migrate_pool.on_event(io, event),
             Event::Received { socket, data } => self.on_received(io, socket, data),

@@ -108,9 +108,10 @@ impl Shard {
         }
     }
 
-    /// Closes the log, before anything leaves this core that others can know of its writes by.
+    /// Hands over the invalidations and closes the log, before anything else that reveals a write leaves this shard.
     #[inline]
     pub fn close_log(&mut self, io: &mut ShardIo) {
+        self.post_invalidations(io);
         if self.data.log.is_on() {
             self.send_log(io);
         }

@@ -25,7 +25,7 @@ use crate::shard::barrier::NOBODY;
 use crate::shard::call::{Call, DataHandler};
 use crate::shard::limits::SCRIPT_SLICE;
 use crate::shard::{Shard, ShardIo, fanout, server};
-use crate::tracking::Tracker;
+use crate::tracking::Reader;
 
 const UNKNOWN: Error = Error::text("ERR Unknown Redis command called from script");
 const ARITY: Error = Error::text("ERR Wrong number of args calling Redis command from script");
@@ -253,19 +253,16 @@ impl Shard {
         self.metrics.stats.counters.nested_commands += 1;
         self.metrics.stats.counters.nested_nanos += response.nanoseconds;
         footprint.tells_of_unsaved |= response.tells_of_unsaved;
-        if !self.data.keyspace.changes.is_empty() {
-            footprint.defer(Effect::KeyChanges(self.data.keyspace.changes.take()));
-        }
+        // Borrowed keys first: their invalidations precede the keyspace events of this shard's keys.
         if let Some(changes) = self.data.take_borrowed_changes() {
             footprint.defer(Effect::BorrowedKeyChanges(changes));
         }
+        if !self.data.keyspace.changes.is_empty() {
+            footprint.defer(Effect::KeyChanges(self.data.keyspace.changes.take()));
+        }
         if data.tracks {
-            self.remember_reads(
-                io,
-                data.id,
-                &call.args,
-                Tracker { core: invocation.core, socket: invocation.origin.socket },
-            );
+            let reader = Reader::new(invocation.core, invocation.origin.socket, invocation.origin.sequence);
+            self.remember_reads(io, data, &call.args, reader);
         }
         if response.too_large {
             self.fail_call(call, &REPLY_TOO_LARGE);

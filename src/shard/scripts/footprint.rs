@@ -387,7 +387,8 @@ impl Shard {
                 Effect::KeyChanges(changes) => {
                     self.process_changes(io, &changes, Some((invocation.core, invocation.origin.socket)));
                 }
-                Effect::BorrowedKeyChanges(changes) => {
+                Effect::BorrowedKeyChanges(mut changes) => {
+                    self.invalidate_borrowed_in(&mut changes, Some((invocation.core, invocation.origin.socket)));
                     for (change, key) in changes.iter() {
                         let known = footprint.keys.get(&(change.db.into(), change.hash.hash));
                         let Some(transaction) = known.and_then(|known| known.transaction) else {

@@ -69,6 +69,8 @@ impl Shard {
         if settings.mode == Mode::Broadcast {
             self.notify_all(io, || Notice::TracksPrefixes(client.socket, settings.clone()));
         }
+        let tracker = Tracker { core: self.id, socket: client.socket };
+        self.shared.routes.set(tracker, settings.route(tracker));
         client.tracks = settings.remembers();
         client.tracking = Some(Box::new(settings));
         self.set_gates();
@@ -80,6 +82,7 @@ impl Shard {
     pub(in crate::shard) fn stop_tracking(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(settings) = client.tracking.take() else { return };
         client.tracks = false;
+        self.shared.routes.set(Tracker { core: self.id, socket: client.socket }, None);
         self.caching.clients -= 1;
         if settings.mode == Mode::Broadcast {
             self.notify_all(io, || Notice::UntracksPrefixes(client.socket, (*settings).clone()));

@@ -207,7 +207,7 @@ impl Shard {
             unreachable!("only what was handed out is given back");
         };
         if shard == self.id {
-            self.on_check_in(io, shard, checkout);
+            self.on_check_in(io, checkout);
         } else {
             io.post(shard, Message::CheckIn(checkout));
         }
@@ -243,6 +243,7 @@ impl Shard {
             let Some(part) = part else { continue };
             broken |= part.broken;
             if *shard != self.id {
+                self.caching.borrow_readers(part);
                 part.visit(self.data.borrowed());
             }
         }
@@ -252,6 +253,8 @@ impl Shard {
     /// Gives a transaction the notes of what was done to its borrowed keys, for their owners. Due before another transaction runs, which a block
     /// that waits for a task lets happen.
     pub(super) fn collect_changes(&mut self, number: usize) {
+        let part = self.transactions.under_way.slab[number].parts.iter().find_map(|(_, part)| part.as_ref());
+        self.invalidate_borrowed(part.map(|part| (part.author_core.unwrap_or(self.id), part.author)));
         let Some(changes) = self.data.take_borrowed_changes() else { return };
         changes.iter().for_each(|(change, key)| self.note_for_owner(number, change, key));
     }
@@ -280,12 +283,13 @@ impl Shard {
     /// The work is done: all entries go home, and the locks are released.
     pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
         let here = self.id;
+        self.collect_changes(number);
         for (shard, part) in &mut self.transactions.under_way.slab[number].parts {
             if let Some(part) = part.as_mut().filter(|_| *shard != here) {
+                self.caching.return_readers(part);
                 part.leave(self.data.borrowed());
             }
         }
-        self.collect_changes(number);
         self.data.absorb_borrowed_stats();
         self.give_back_all(io, number);
     }
@@ -367,9 +371,17 @@ impl Shard {
         checkout.broken = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
         if from != self.id {
             checkout.unsaved = self.gates.unsaved && self.lends_unsaved(&checkout.claims);
-            checkout.collect(&mut self.data.keyspace, self.now_ms);
+            self.lend(io, &mut checkout);
         }
         self.answer_check_out(io, from, checkout);
+    }
+
+    /// Fills a check-out for another shard with the entries of its keys and their tracking clients.
+    pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
+        checkout.collect(&mut self.data.keyspace, self.now_ms);
+        if !self.caching.table.is_empty() {
+            self.lend_readers(io, checkout);
+        }
     }
 
     pub(super) fn answer_check_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
@@ -380,12 +392,11 @@ impl Shard {
         }
     }
 
-    pub(in crate::shard) fn on_check_in(&mut self, io: &mut ShardIo, from: usize, mut checkout: Box<CheckOut>) {
+    pub(in crate::shard) fn on_check_in(&mut self, io: &mut ShardIo, mut checkout: Box<CheckOut>) {
         checkout.put_back(&mut self.data.keyspace);
         self.note_returned(&checkout.claims);
         if !checkout.changes.is_empty() {
-            let changes = std::mem::take(&mut checkout.changes);
-            self.process_changes(io, &changes, Some((checkout.author_core.unwrap_or(from), checkout.author)));
+            self.process_returned_changes(io, &checkout);
         }
         if let Some(name) = checkout.resumes {
             self.resume_round(name);

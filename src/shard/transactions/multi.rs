@@ -265,6 +265,11 @@ impl Shard {
     /// Sends a block to the core that has all its keys.
     fn send_block(&mut self, io: &mut ShardIo, client: &mut Client, shard: usize, watched: Vec<Watched>) {
         let Some(mut running) = client.block.running.take() else { return };
+        if client.tracking.is_some() {
+            // The invalidation of a key that the block reads follows the reply to EXEC.
+            let sequence = client.output.replies.next_sequence();
+            running.batch.requests.iter_mut().for_each(|request| request.origin.sequence = sequence);
+        }
         running.batch.block = Some(Box::new(Block { watched, verdict: Verdict::Runs }));
         client.paused_by.add(PauseReason::TRANSACTION);
         self.post_batch(io, shard);

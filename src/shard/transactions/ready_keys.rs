@@ -217,7 +217,7 @@ impl Shard {
         let readers = self.transactions.waiters.fellow_readers(name, turn, &value, READERS_A_VISIT);
         let Some(key) = self.transactions.waiters.key(name) else { return self.end_round(name) };
         let mut checkout = Box::new(CheckOut::of_one(turn.waiter.socket, name.db, name.key_hash(), key));
-        checkout.collect(&mut self.data.keyspace, self.now_ms);
+        self.lend(io, &mut checkout);
         let offer = ReadyKey { turn, readers, name, checkout, postponed: false };
         io.post(turn.waiter.core, Message::ReadyKey(Box::new(offer)));
     }
@@ -261,7 +261,7 @@ impl Shard {
         checkout.ticket = self.transactions.locks.try_acquire(&checkout.claims);
         checkout.granted = checkout.ticket.is_some();
         if checkout.granted && to != self.id {
-            checkout.collect(&mut self.data.keyspace, self.now_ms);
+            self.lend(io, &mut checkout);
         }
         self.set_lock_gate();
         self.notify(io, to, Notice::SecondKey(serving, checkout));
@@ -295,10 +295,13 @@ impl Shard {
         if !visitors.is_empty() {
             let borrowed = self.data.borrowed();
             visitors.iter_mut().for_each(|checkout| checkout.visit(borrowed));
+            visitors.iter_mut().for_each(|checkout| self.caching.borrow_readers(checkout));
         }
         self.serve_waiter(io, serving.turn);
         readers.into_iter().for_each(|reader| self.serve_waiter(io, reader));
         if !visitors.is_empty() {
+            self.invalidate_borrowed(Some((here, serving.turn.waiter.socket)));
+            visitors.iter_mut().for_each(|checkout| self.caching.return_readers(checkout));
             let borrowed = self.data.borrowed();
             visitors.iter_mut().for_each(|checkout| checkout.leave(borrowed));
             let changes = borrowed.changes.take();
@@ -306,7 +309,7 @@ impl Shard {
             self.data.absorb_borrowed_stats();
         }
         match beside {
-            Some((owner, checkout)) if owner == here => self.on_check_in(io, here, checkout),
+            Some((owner, checkout)) if owner == here => self.on_check_in(io, checkout),
             Some((owner, checkout)) => io.post(owner, Message::CheckIn(checkout)),
             None => {}
         }
@@ -341,10 +344,9 @@ impl Shard {
     }
 
     /// On the owner: the key is back. If its waiter took the value, that one has left the queues before.
-    pub(in crate::shard) fn on_ready_key_back(&mut self, io: &mut ShardIo, from: usize, mut offer: ReadyKey) {
+    pub(in crate::shard) fn on_ready_key_back(&mut self, io: &mut ShardIo, mut offer: ReadyKey) {
         offer.checkout.put_back(&mut self.data.keyspace);
-        let author = (from, offer.checkout.author);
-        self.process_changes(io, &offer.checkout.changes, Some(author));
+        self.process_returned_changes(io, &offer.checkout);
         if offer.postponed {
             return self.end_round(offer.name);
         }

@@ -8,6 +8,7 @@ mod broadcast;
 mod coherence;
 mod gone;
 mod harness;
+mod order;
 mod reads;
 mod redirect;
 mod replies;
