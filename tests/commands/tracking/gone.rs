@@ -142,7 +142,11 @@ fn telling_of_evicted_keys_does_not_empty_the_node() {
         wait_until("eviction has ended", || {
             std::mem::replace(&mut left, other.cmd("DBSIZE").int()) == left && left < KEYS
         });
-        wait_until("memory is within the limit", || info_number(&mut other.conn, "used_memory") <= limit);
+        wait_until("memory is within the limit", || {
+            // The latency histogram of INFO itself can pass the limit, and only a command over keys evicts.
+            other.ok("GET missing");
+            info_number(&mut other.conn, "used_memory") <= limit
+        });
         // How many go for what is told of the first ones is a matter of time; without the mend it was all of them.
         assert!((KEYS / 2..KEYS).contains(&left), "{left} of {KEYS} keys are left with {shards} shards {how}");
     }
