@@ -78,8 +78,9 @@ impl Keyspace {
         }
         progress.complete = idle_dbs == self.tables.len() && no_fields_left;
         self.stats.expired += progress.expired as u64;
-        if looked_at > 0 {
-            let share = progress.expired as u64 * 10_000 / looked_at as u64;
+        // A complete pass that had nothing to look at has found no stale keys.
+        if looked_at > 0 || progress.complete {
+            let share = progress.expired as u64 * 10_000 / looked_at.max(1) as u64;
             let past = self.stats.expired_stale_basis_points;
             self.stats.expired_stale_basis_points = (past * STALE_MEMORY + share) / (STALE_MEMORY + 1);
         }

@@ -34,6 +34,8 @@ pub struct Stats {
     pub expired_fields: u64,
     /// Keys removed to free memory.
     pub evicted: u64,
+    /// Payloads of RESTORE that were checked.
+    pub checked_payloads: u64,
     /// Of the keys with an expiry that the active cycle looked at lately, the share that was due, in hundredths of a percent.
     pub expired_stale_basis_points: u64,
 }
@@ -44,6 +46,8 @@ pub struct DbStats {
     pub keys: usize,
     pub expires: usize,
     pub average_ttl_ms: u64,
+    /// Hashes and sets with a field or member that expires.
+    pub with_expiring_fields: usize,
 }
 
 /// The keyspace of one shard. Methods that take a database panic when there is no such database.
@@ -142,6 +146,7 @@ impl Keyspace {
             keys: table.len() + self.away[db],
             expires: table.volatile(),
             average_ttl_ms: table.average_ttl_ms(now_ms),
+            with_expiring_fields: table.field_expiries.len(),
         }
     }
 

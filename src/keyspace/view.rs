@@ -107,6 +107,11 @@ impl KeyView<'_> {
         self.space.expiry_mode == ExpiryMode::Ignored
     }
 
+    /// Counts a payload of RESTORE that is about to be checked.
+    pub fn count_checked_payload(&mut self) {
+        self.space.stats.checked_payloads += 1;
+    }
+
     /// The selected database.
     pub fn db(&self) -> usize {
         self.db

@@ -119,6 +119,10 @@ pub struct SnapshotInfo {
 }
 
 impl SnapshotInfo {
+    pub fn percent_written(self) -> f64 {
+        100.0 * self.keys_written.min(self.keys) as f64 / self.keys.max(1) as f64
+    }
+
     /// Of two cores together.
     pub fn merge(self, other: SnapshotInfo) -> SnapshotInfo {
         SnapshotInfo {
@@ -193,6 +197,8 @@ pub struct DbInfo {
     pub expires: u64,
     /// Mean over the keys with an expiry.
     pub avg_ttl_ms: u64,
+    /// Hashes and sets with a field or member that expires.
+    pub subexpiry: u64,
 }
 
 /// One `shardN:` line.
@@ -224,6 +230,7 @@ pub fn merge_databases(cores: impl IntoIterator<Item = Vec<DbInfo>>) -> Vec<DbIn
                 let total_ms = u128::from(known.avg_ttl_ms) * u128::from(known.expires)
                     + u128::from(info.avg_ttl_ms) * u128::from(info.expires);
                 known.keys += info.keys;
+                known.subexpiry += info.subexpiry;
                 known.expires += info.expires;
                 known.avg_ttl_ms = total_ms.checked_div(u128::from(known.expires)).unwrap_or(0) as u64;
             }
@@ -393,7 +400,7 @@ mod tests {
             stats,
             command_names: vec!["config|get".into(), "set".into(), "get".into()],
             latency_percentiles: vec![50.0, 99.0, 99.9],
-            databases: vec![DbInfo { db: 0, keys: 2, expires: 0, avg_ttl_ms: 0 }],
+            databases: vec![DbInfo { db: 0, keys: 2, subexpiry: 1, ..DbInfo::default() }],
             shards: vec![ShardInfo { keys: 2, connections: 1, ..ShardInfo::default() }],
             ..NodeInfo::default()
         }
@@ -412,7 +419,10 @@ mod tests {
         assert!(!parse(&[]).has(Section::Commandstats) && parse(&[]).has(Section::Errorstats));
         assert_eq!(render(&node(), &parse(&["nope"])), "");
         let two = render(&node(), &parse(&["keyspace", "cluster", "cluster"]));
-        assert_eq!(two, "# Cluster\r\ncluster_enabled:0\r\n\r\n# Keyspace\r\ndb0:keys=2,expires=0,avg_ttl=0\r\n");
+        assert_eq!(
+            two,
+            "# Cluster\r\ncluster_enabled:0\r\n\r\n# Keyspace\r\ndb0:keys=2,expires=0,avg_ttl=0,subexpiry=1\r\n"
+        );
     }
 
     #[test]
@@ -484,9 +494,11 @@ mod tests {
 
     #[test]
     fn databases_of_cores_are_joined() {
-        let core = |keys, expires, avg_ttl_ms| vec![DbInfo { db: 1, keys, expires, avg_ttl_ms }, DbInfo::default()];
+        let core = |keys, expires, avg_ttl_ms| {
+            vec![DbInfo { db: 1, keys, expires, avg_ttl_ms, subexpiry: keys }, DbInfo::default()]
+        };
         let merged = merge_databases([core(10, 1, 100), core(5, 3, 500), core(1, 0, 0)]);
-        assert_eq!(merged, [DbInfo { db: 1, keys: 16, expires: 4, avg_ttl_ms: 400 }]);
+        assert_eq!(merged, [DbInfo { db: 1, keys: 16, expires: 4, avg_ttl_ms: 400, subexpiry: 16 }]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::info::{NodeInfo, Section, ServerInfo, bytes_to_human};
+use super::info::{DbInfo, NodeInfo, Section, ServerInfo, bytes_to_human};
 use super::replication_text;
 use crate::commands::identity::{Mode, REDIS_VERSION};
 
@@ -194,7 +194,7 @@ fn persistence(text: &mut String, node: &NodeInfo) {
         "current_cow_peak": "0";
         "current_cow_size": "0";
         "current_cow_size_age": "0";
-        "current_fork_perc": "0.00";
+        "current_fork_perc": "{:.2}", snapshot.percent_written();
         "current_save_keys_processed": "{}", snapshot.keys_written;
         "current_save_keys_total": "{}", snapshot.keys;
         "rdb_changes_since_last_save": "{}", persistence.changes_since_last_save;
@@ -224,7 +224,7 @@ fn persistence(text: &mut String, node: &NodeInfo) {
         lines!(text,
             "aof_current_size": "{}", log.bytes;
             "aof_base_size": "{}", log.base_bytes;
-            "aof_pending_rewrite": "0";
+            "aof_pending_rewrite": "{}", u8::from(files.rewrite_is_scheduled);
             "aof_buffer_length": "{}", log.waiting_bytes;
             "aof_pending_bio_fsync": "{}", u8::from(log.is_syncing);
             "aof_delayed_fsync": "{}", files.delayed_syncs;
@@ -267,7 +267,7 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "scripts_restarted": "{}", counters.scripts_restarted;
         "journal_pending_bytes": "{}", gauges.journal_pending_bytes;
         "evicted_clients": "{}", counters.evicted_clients;
-        "total_eviction_exceeded_time": "{}", counters.eviction_exceeded_nanos / 1_000_000 + gauges.eviction_exceeded_ms;
+        "total_eviction_exceeded_time": "{}", counters.eviction_exceeded_nanos / 1_000_000;
         "current_eviction_exceeded_time": "{}", gauges.eviction_exceeded_ms;
         "keyspace_hits": "{}", counters.keyspace_hits;
         "keyspace_misses": "{}", counters.keyspace_misses;
@@ -395,7 +395,8 @@ fn cluster(text: &mut String, node: &NodeInfo) {
 fn keyspace(text: &mut String, node: &NodeInfo) {
     text.push_str("# Keyspace\r\n");
     for db in &node.databases {
-        let _ = write!(text, "db{}:keys={},expires={},avg_ttl={}\r\n", db.db, db.keys, db.expires, db.avg_ttl_ms);
+        let DbInfo { db, keys, expires, avg_ttl_ms, subexpiry } = db;
+        let _ = write!(text, "db{db}:keys={keys},expires={expires},avg_ttl={avg_ttl_ms},subexpiry={subexpiry}\r\n");
     }
 }
 

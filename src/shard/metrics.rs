@@ -146,6 +146,7 @@ impl Metrics {
     }
 
     pub fn end_tick(&mut self) {
+        self.stats.counters.ticks += 1;
         self.stats.counters.tick_nanos += self.nanoseconds_since(self.tick_began);
     }
 

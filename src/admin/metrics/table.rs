@@ -254,6 +254,7 @@ pub const LINES: &[Lines] = &[
             gauge("keys", "redis_db_keys"),
             gauge("expires", "redis_db_keys_expiring"),
             gauge("avg_ttl", "redis_db_avg_ttl_seconds").in_millis(),
+            gauge("subexpiry", "basalt_db_keys_with_expiring_fields"),
         ],
     },
     Lines {

@@ -153,6 +153,7 @@ pub fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let longest = ctx.max_bulk_bytes + BEYOND_LONGEST_BYTES;
     let completed = if ctx.keys.is_from_primary() { rdb::add_missing_checksum(args.get(3)) } else { None };
     let payload = completed.as_deref().unwrap_or(args.get(3));
+    ctx.keys.count_checked_payload();
     let value = rdb::restore(payload, longest, ctx.encodings).map_err(|error| Error::text(error.message()))?;
     let expire_at_ms = options.expire_at_ms(ttl_ms, ctx.keys.now_ms());
     if expire_at_ms.is_some_and(|at_ms| ctx.keys.is_past(at_ms)) {

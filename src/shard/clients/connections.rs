@@ -168,6 +168,7 @@ impl Shard {
                 let received = (large.received() - before) as u64;
                 connection.client.traffic.received_bytes += received;
                 shard.metrics.stats.counters.net_input_bytes += received;
+                shard.metrics.stats.counters.reads_processed += 1;
             }
             shard.receive(io, connection, &[]);
         });
@@ -457,6 +458,7 @@ impl Shard {
             }
             client.output.sending_bytes = out.len();
             client.output.sent_ms = self.now_ms;
+            self.metrics.stats.counters.writes_processed += 1;
             io.send_quietly(client.socket, out);
             if client.paused_by.has(PauseReason::ENDING) {
                 // The end follows the last reply without a pause: who keeps connections must not take this one for alive.

@@ -10,7 +10,7 @@
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::base::memory;
 use crate::commands::lookup::CommandId;
@@ -83,6 +83,8 @@ pub struct Eviction {
     bytes_when_full: i64,
     /// Those that wait for it. While there are any, it is on.
     waiting: Vec<SocketId>,
+    /// The first and the latest of the samples in a row that found memory above the limit.
+    above_limit: Option<(Instant, Instant)>,
 }
 
 impl Shard {
@@ -201,6 +203,20 @@ impl Shard {
     fn above_limit(&self) -> bool {
         self.gates.memory_limit
             && self.counted_bytes().saturating_sub(lazy_free::all_bytes()) > self.config.maxmemory as usize
+    }
+
+    /// Counts the time above `maxmemory`, by samples, and returns how long memory has been above it now. The limit is the
+    /// node's, so only the first shard counts.
+    pub(in crate::shard) fn sample_time_above_limit(&mut self) -> Duration {
+        let earlier = self.data.eviction.above_limit.take();
+        if self.id != 0 || !self.above_limit() {
+            return Duration::ZERO;
+        }
+        let now = Instant::now();
+        let (first, latest) = earlier.unwrap_or((now, now));
+        self.metrics.stats.counters.eviction_exceeded_nanos += (now - latest).as_nanos() as u64;
+        self.data.eviction.above_limit = Some((first, now));
+        now - first
     }
 
     /// Evicts from this core until memory is within the limit, or its share of so many entries is gone; how many went. Keys that somebody has locked

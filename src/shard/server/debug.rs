@@ -337,7 +337,7 @@ impl Shard {
         for number in numbers {
             let digits = number.to_string();
             let key = [prefix, b":", digits.as_bytes()].concat();
-            if slots.contains(slots::slot_of(&key)) && !view.exists(&key) {
+            if slots.contains(slots::slot_of(&key)) && view.kind(&key).is_none() {
                 let mut value = format!("value:{digits}").into_bytes();
                 if size > 0 {
                     value.resize(size, 0);

@@ -44,6 +44,7 @@ struct Report {
     max_input: u64,
     max_output: u64,
     stale_basis_points: u64,
+    above_limit_ms: u64,
     changes: u64,
     garbage: usize,
     snapshot: Option<SnapshotInfo>,
@@ -104,6 +105,7 @@ impl Shard {
 
     fn report(&mut self, io: &mut ShardIo) -> Report {
         let now_ms = self.now_ms;
+        let above_limit = self.sample_time_above_limit();
         let mut stats = self.metrics.stats.clone();
         let keys = self.data.keyspace.stats();
         stats.counters.keyspace_hits += keys.hits;
@@ -111,8 +113,8 @@ impl Shard {
         stats.counters.expired_keys += keys.expired;
         stats.counters.expired_fields += keys.expired_fields;
         stats.counters.evicted_keys += keys.evicted;
+        stats.counters.dump_payload_sanitizations += keys.checked_payloads;
         stats.counters.ring_enters += io.counters.enters;
-        stats.counters.ticks += io.counters.ticks;
         stats.counters.parks += io.counters.parks;
         stats.counters.wakeups_sent += io.counters.wake_ups_sent;
         stats.counters.messages_sent += io.counters.messages_sent;
@@ -135,6 +137,7 @@ impl Shard {
             max_input: 0,
             max_output: 0,
             stale_basis_points: keys.expired_stale_basis_points,
+            above_limit_ms: above_limit.as_millis() as u64,
             changes: self.data.changes,
             garbage: self.waiting_to_be_freed(),
             snapshot: self.snapshot_info(),
@@ -154,6 +157,7 @@ impl Shard {
                 keys: stats.keys as u64,
                 expires: stats.expires as u64,
                 avg_ttl_ms: stats.average_ttl_ms,
+                subexpiry: stats.with_expiring_fields as u64,
             });
             if stats.keys > 0 {
                 let table_bytes = self.data.keyspace.overhead_bytes(db) as u64;
@@ -221,7 +225,7 @@ impl Shard {
                 tracking_items: total(|report| report.tracked_items as u64),
                 // Every core knows all of them.
                 tracking_prefixes: self.caching.prefixes.len() as u64,
-                ..StatGauges::default()
+                eviction_exceeded_ms: total(|report| report.above_limit_ms),
             },
             replication: self.replication_info(status),
             cpu: cpu_info(),
@@ -318,6 +322,7 @@ impl Shard {
             cluster_links: status.bus_bytes as u64,
             cluster_slot_import: status.slot_import_bytes as u64,
             cluster_slot_export: status.slot_export_bytes as u64,
+            aof_buffer: status.files.log.map_or(0, |log| log.waiting_bytes),
             replication_backlog: status.backlog.map_or(0, |backlog| backlog.bytes as u64),
             replication_buffers: (status.replicas_bytes + status.backlog.map_or(0, |backlog| backlog.bytes)) as u64,
             clients_replicas: status.replicas_bytes as u64,
