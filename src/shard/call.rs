@@ -8,6 +8,7 @@ use crate::session::Routing;
 use crate::session::client::Client;
 
 /// A data command about to run.
+#[derive(Clone, Copy)]
 pub(super) struct Call {
     pub id: CommandId,
     pub handler: DataHandler,

@@ -10,6 +10,7 @@ use basalt::replication::replica::{apply, load};
 use basalt::resp::parser;
 use basalt::runtime::limits as runtime;
 use basalt::shard::limits as shard;
+use basalt::tracking;
 
 /// A size as people write it.
 fn bytes(count: usize) -> String {
@@ -144,6 +145,11 @@ pub fn of_a_node() -> String {
             "the same, where that limit is off or higher",
             bytes(shard::OUTPUT_PAUSE_BYTES),
             effect("The client's further commands wait until it has read half."),
+        ),
+        (
+            "invalidations of client-side caching on their way to a shard",
+            format!("{} per tick, {} in all", bytes(tracking::MESSAGE_BYTES), bytes(tracking::INBOX_BYTES)),
+            effect("Each of the clients gets one invalidation of all keys instead."),
         ),
         (
             "stream that a replica has not taken",

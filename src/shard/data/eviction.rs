@@ -258,6 +258,7 @@ impl Shard {
 
     /// Starts to evict down to the limit, if memory is above it, also if no client sends a command.
     pub(in crate::shard) fn meet_limit(&mut self) {
+        self.sample_time_above_limit();
         if self.data.policy.kind != PolicyKind::NoEviction && self.above_limit() {
             self.start_evicting();
         }
@@ -325,6 +326,7 @@ impl Shard {
         let wanted = std::mem::take(&mut self.data.eviction.is_wanted);
         if wanted || self.now_ms.abs_diff(self.data.eviction.told_ms) >= EVICTABLE_TOLD_MS {
             self.tell_evictable();
+            self.sample_time_above_limit();
         }
         if !wanted {
             return;

@@ -260,9 +260,10 @@ impl Shard {
         if !self.data.keyspace.changes.is_empty() {
             footprint.defer(Effect::KeyChanges(self.data.keyspace.changes.take()));
         }
-        if data.tracks {
+        if data.tracks && self.commands.get(data.id).flags.has(Flags::READONLY) {
             let reader = Reader::new(invocation.core, invocation.origin.socket, invocation.origin.sequence);
             self.remember_reads(io, data, &call.args, reader);
+            footprint.repeat_read_after_changes(data, &call.args, reader);
         }
         if response.too_large {
             self.fail_call(call, &REPLY_TOO_LARGE);

@@ -13,10 +13,12 @@ use crate::commands::{Command, Flags};
 use crate::journal::log::LogBlock;
 use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash, UndoCost};
 use crate::pubsub::Kind;
-use crate::resp::{Args, Out};
+use crate::resp::{Args, Out, OwnedArgs};
+use crate::shard::call::Call;
 use crate::shard::cluster::ScriptSlots;
 use crate::shard::limits::{SCRIPT_FETCHES, SCRIPT_KEYS, SCRIPT_UNTOLD_BYTES};
 use crate::shard::{Route, Shard, ShardIo};
+use crate::tracking::Reader;
 use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
@@ -89,6 +91,8 @@ pub(super) enum Effect {
         payload: Vec<u8>,
     },
     MonitorLine(Out),
+    /// A command of a client with client-side caching.
+    TrackedRead(Call, OwnedArgs, Reader),
 }
 
 /// Keys of other cores that a call needs.
@@ -109,8 +113,17 @@ impl Footprint {
                 Effect::KeyChanges(changes) | Effect::BorrowedKeyChanges(changes) => changes.bytes(),
                 Effect::Publish { channel, payload, .. } => channel.len() + payload.len(),
                 Effect::MonitorLine(line) => line.len(),
+                Effect::TrackedRead(_, args, _) => args.args().iter_from(0).map(<[u8]>::len).sum(),
             };
         self.untold.push(effect);
+    }
+
+    /// The script's earlier writes make the tracking table forget their keys only at the commit. A read that follows
+    /// them is remembered again after that.
+    pub fn repeat_read_after_changes(&mut self, call: &Call, args: &Args<'_>, reader: Reader) {
+        if self.wrote && !self.untold.is_empty() {
+            self.defer(Effect::TrackedRead(*call, args.to_owned(), reader));
+        }
     }
 
     /// Whether it is more than is kept for a rollback.
@@ -404,6 +417,7 @@ impl Shard {
                     }
                 }
                 Effect::MonitorLine(line) => self.send_to_monitors(io, &line),
+                Effect::TrackedRead(call, args, reader) => self.remember_reads(io, &call, &args.args(), reader),
             }
         }
     }

@@ -82,16 +82,19 @@ pub async fn flush_db(call: Rc<Call>) -> Result<Out, Error> {
 /// Empties databases at once; the caller has locked all keys. Returns the node's count of changes after that.
 async fn flush(call: &Call, databases: Range<usize>) -> u64 {
     let id = call.here(|shard, _| shard.begin_flush());
-    let changes = call
+    let parts = call
         .on_all(move |shard, io| {
             shard.flush(databases.clone());
             shard.fail_imports(io);
             shard.tell_flush(io, id);
-            shard.data.changes
+            (shard.data.changes, shard.caching.clients > 0)
         })
         .await;
     call.here(|shard, _| shard.log_call(call));
-    changes.iter().sum()
+    // Tracking clients get their invalidation before anything that follows from the reply.
+    let is_tracked = parts.iter().any(|(_, is_tracked)| *is_tracked);
+    while is_tracked && call.on_all(move |shard, _| shard.caching.awaits_flush(id)).await.contains(&true) {}
+    parts.iter().map(|(changes, _)| changes).sum()
 }
 
 /// The memory of flushed keys is freed bit by bit beside other work, and SYNC waits until it is.

@@ -1,8 +1,8 @@
 //! An invalidation comes before everything else that its write causes, wherever the keys and the clients are.
 
-use super::harness::{Client, everywhere, flush_message, keys_of};
+use super::harness::{Client, everywhere, flush_message, keys_of, launch};
 use crate::common::conn::{Reply, encode};
-use crate::common::{Server, info_number, wait_until};
+use crate::common::{Launch, Server, info_number, wait_until};
 
 /// Readers and writers, enough for one of each on every shard.
 const CLIENTS: usize = 4;
@@ -14,6 +14,8 @@ enum Atomic {
     ScriptWithKeys,
     ScriptWithoutKeys,
 }
+
+const ATOMIC: [Atomic; 3] = [Atomic::Block, Atomic::ScriptWithKeys, Atomic::ScriptWithoutKeys];
 
 fn run(writer: &mut Client, how: Atomic, commands: [&str; 2]) {
     let calls = commands.map(|line| format!("redis.call('{}');", line.replace(' ', "','"))).concat();
@@ -31,7 +33,7 @@ fn rounds(server: &Server, readers: &mut [Client], mut round: impl FnMut(&mut Cl
     let mut writers: Vec<Client> = (0..CLIENTS).map(|_| Client::resp2(server)).collect();
     for (r, reader) in readers.iter_mut().enumerate() {
         for (w, writer) in writers.iter_mut().enumerate() {
-            for how in [Atomic::Block, Atomic::ScriptWithKeys, Atomic::ScriptWithoutKeys] {
+            for how in ATOMIC {
                 round(reader, writer, how, &format!("key:{r}:{w}:{how:?}"));
             }
         }
@@ -185,17 +187,18 @@ fn of_a_clients_own_write_before_its_next_reply() {
     });
 }
 
+/// Redis 7.0 does not track the keys that a script has not declared, so it takes no part.
 #[test]
-fn a_key_that_a_block_reads_after_writing_it_stays_tracked() {
-    everywhere(|server, _| {
+fn a_key_that_is_read_after_a_write_in_one_block_or_script_stays_tracked() {
+    for shards in ["1", "4"] {
+        let server = &launch(Launch::basalt(), shards);
         let (mut client, mut other) = (Client::tracking(server, "NOLOOP"), Client::resp2(server));
-        for key in (0..12).map(|n| format!("key:{n}")) {
-            for line in ["MULTI", &format!("MSET {key} own a 1 b 2"), &format!("GET {key}"), "EXEC"] {
-                client.ok(line);
-            }
+        for (n, how) in ATOMIC.into_iter().cycle().take(24).enumerate() {
+            let key = format!("key:{n}");
+            run(&mut client, how, [&format!("MSET {key} own a 1 b 2"), &format!("GET {key}")]);
             other.ok(&format!("SET {key} new"));
             assert_eq!(client.cmd("PING"), Reply::Simple(b"PONG".to_vec()));
             assert_invalidated(&mut client, &key);
         }
-    });
+    }
 }
