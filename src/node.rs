@@ -228,7 +228,7 @@ impl Node {
         self.executors.join()
     }
 
-    fn start_shards(&self, config: Arc<Config>, members: Members) -> Result<Option<Newcomers>, String> {
+    fn start_shards(&self, config: Arc<Config>, members: Members<Message>) -> Result<Option<Newcomers>, String> {
         let placement = placement(&config, &self.cpus);
         let new = members.shards()..placement.shards.len();
         if new.is_empty() {
@@ -253,7 +253,7 @@ impl Node {
 
 /// Whether there are memory, descriptors and ports for these additional shards, in a node that has started with `first`.
 fn check_room(config: &Config, first: usize, new: &Range<usize>) -> Result<(), String> {
-    let bytes = (executor_bytes::<Message>(new.end) - executor_bytes::<Message>(first)) as u64;
+    let bytes = (executor_bytes(new.end) - executor_bytes(first)) as u64;
     let (limit, name) = match config.maxmemory {
         0 => (sys::total_system_bytes(), "this machine's memory"),
         limit => (limit, "'maxmemory'"),

@@ -11,6 +11,8 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+use std::ffi::c_int;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use mimalloc::MiMalloc;
@@ -313,11 +315,38 @@ pub fn huge_page_bytes() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
+/// The addresses of the mapping from which mimalloc takes its first blocks. To be called before any advice has split it.
+pub(super) fn first_arena() -> Option<Range<usize>> {
+    let maps = std::fs::read_to_string("/proc/self/maps").ok().filter(|_| !FROM_SYSTEM)?;
+    let addresses = |line: &str| {
+        let (start, end) = line.split(' ').next()?.split_once('-')?;
+        Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
+    };
+    // mimalloc has no function that names this arena, but its main heap keeps the oldest blocks there.
+    let block = Box::new(0u8);
+    maps.lines().filter_map(addresses).find(|mapping| mapping.contains(&std::ptr::from_ref(&*block).addr()))
+}
+
+/// Reserves address space that mimalloc uses before it reserves any more itself. Returns its addresses.
+pub(super) fn reserve_arena(bytes: usize) -> Option<Range<usize>> {
+    let (mut arena, mut reserved) = (std::ptr::null_mut(), 0);
+    // SAFETY: both calls fill a live local, and the second gets the arena that the first has made.
+    let start = unsafe {
+        if FROM_SYSTEM || mi_reserve_os_memory_ex(bytes, true, false, false, &mut arena) != 0 {
+            return None;
+        }
+        mi_arena_area(arena, &mut reserved).addr()
+    };
+    Some(start..start + reserved)
+}
+
 unsafe extern "C" {
     // Part of mimalloc's stable interface, linked through the mimalloc crate.
     safe fn mi_good_size(bytes: usize) -> usize;
     safe fn mi_collect(force: bool);
     fn mi_unsafe_heap_page_is_under_utilized(heap: *mut u8, block: *const u8, percent: usize) -> bool;
+    fn mi_reserve_os_memory_ex(bytes: usize, commit: bool, large: bool, exclusive: bool, arena: *mut *mut u8) -> c_int;
+    fn mi_arena_area(arena: *mut u8, bytes: *mut usize) -> *mut u8;
     fn mi_malloc(bytes: usize) -> *mut u8;
     fn mi_zalloc(bytes: usize) -> *mut u8;
     fn mi_realloc(block: *mut u8, bytes: usize) -> *mut u8;

@@ -3,6 +3,7 @@
 //! Knows nothing of Redis, and of no other folder.
 
 pub mod clock;
+pub mod huge_pages;
 pub mod memory;
 pub mod prefetch;
 pub mod random;

@@ -100,10 +100,41 @@ pub fn thread_cpu_time() -> io::Result<Duration> {
     Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
 
-/// Asks for small pages at these addresses. That fails where the kernel has no huge pages, which is as good.
+/// Asks for small pages at these addresses.
 pub fn avoid_huge_pages(addresses: Range<usize>) {
-    // SAFETY: this advice changes neither the content nor the protection of any memory.
-    unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), libc::MADV_NOHUGEPAGE) };
+    advise(addresses, PageAdvice::Small);
+}
+
+/// Which pages the kernel is to use for a range of addresses.
+#[derive(Clone, Copy)]
+pub enum PageAdvice {
+    Small,
+    Huge,
+    /// Copies the content into huge pages now (Linux 6.1). Otherwise the kernel does so in the background, slowly.
+    Collapse,
+}
+
+/// Gives the advice for page-aligned addresses. A kernel that cannot follow it leaves the pages as they are.
+pub fn advise(addresses: Range<usize>, advice: PageAdvice) {
+    /// `libc` has it for glibc only.
+    const MADV_COLLAPSE: c_int = 25;
+    let advice = match advice {
+        PageAdvice::Small => libc::MADV_NOHUGEPAGE,
+        PageAdvice::Huge => libc::MADV_HUGEPAGE,
+        PageAdvice::Collapse => MADV_COLLAPSE,
+    };
+    // SAFETY: none of these changes the content or the protection of any memory.
+    unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), advice) };
+}
+
+/// How many bytes at these page-aligned addresses are in physical memory. `flags` is scratch space.
+pub fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Result<usize> {
+    flags.resize(addresses.len().div_ceil(page_bytes()), 0);
+    // SAFETY: the kernel writes one byte per page, for which `flags` has room, and does not touch the addresses.
+    checked(unsafe {
+        libc::mincore(ptr::without_provenance_mut(addresses.start), addresses.len(), flags.as_mut_ptr())
+    })?;
+    Ok(flags.iter().filter(|flags| **flags & 1 != 0).count() * page_bytes())
 }
 
 /// While it exists, page faults of this process get no transparent huge page. Finding and clearing one can take 10 ms, on a virtual machine or with

@@ -27,7 +27,8 @@ type Chunk = Box<[u64; CHUNK_BUCKETS]>;
 /// How long the calls of one command took.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    chunks: [Option<Chunk>; CHUNKS],
+    /// Empty until the first call is counted, as most commands are never called. Then it has [`CHUNKS`] places.
+    chunks: Box<[Option<Chunk>]>,
     total: u64,
 }
 
@@ -50,9 +51,21 @@ impl Histogram {
     #[inline]
     pub fn record(&mut self, nanos: u64) {
         let bucket = bucket_of(nanos.clamp(MIN_NANOS, MAX_NANOS));
-        let chunk = self.chunks[bucket >> CHUNK_BITS].get_or_insert_with(|| Box::new([0; CHUNK_BUCKETS]));
+        let chunk = match self.chunks.get_mut(bucket >> CHUNK_BITS) {
+            Some(Some(chunk)) => chunk,
+            _ => self.chunk(bucket >> CHUNK_BITS),
+        };
         chunk[bucket & (CHUNK_BUCKETS - 1)] += 1;
         self.total += 1;
+    }
+
+    /// The chunk at `index`, which is allocated if it is missing.
+    #[cold]
+    fn chunk(&mut self, index: usize) -> &mut Chunk {
+        if self.chunks.is_empty() {
+            self.chunks = vec![None; CHUNKS].into();
+        }
+        self.chunks[index].get_or_insert_with(|| Box::new([0; CHUNK_BUCKETS]))
     }
 
     /// How many calls were counted.
@@ -66,12 +79,9 @@ impl Histogram {
 
     /// Adds the calls of another core.
     pub fn merge(&mut self, other: &Histogram) {
-        for (mine, theirs) in self.chunks.iter_mut().zip(&other.chunks) {
+        for (index, theirs) in other.chunks.iter().enumerate() {
             let Some(theirs) = theirs else { continue };
-            match mine {
-                None => *mine = Some(theirs.clone()),
-                Some(mine) => mine.iter_mut().zip(theirs.iter()).for_each(|(mine, theirs)| *mine += theirs),
-            }
+            self.chunk(index).iter_mut().zip(theirs.iter()).for_each(|(mine, theirs)| *mine += theirs);
         }
         self.total += other.total;
     }

@@ -285,13 +285,27 @@ pub struct ShardStats {
     pub errors: ErrorCounts,
     pub rates: Rates,
     pub latency_tracking: LatencyTracking,
+    /// Empty until a command is counted, so that an inactive shard does without. Then `command_count` long.
     commands: Vec<CommandStats>,
+    command_count: usize,
 }
 
 impl ShardStats {
     /// For a table of `commands` commands and subcommands, numbered densely from 0.
     pub fn new(commands: usize) -> ShardStats {
-        ShardStats { commands: vec![CommandStats::default(); commands], ..ShardStats::default() }
+        ShardStats { command_count: commands, ..ShardStats::default() }
+    }
+
+    #[inline]
+    fn command(commands: &mut Vec<CommandStats>, count: usize, index: usize) -> &mut CommandStats {
+        #[cold]
+        fn allocate(commands: &mut Vec<CommandStats>, count: usize) {
+            commands.resize_with(count, CommandStats::default);
+        }
+        if index >= commands.len() {
+            allocate(commands, count);
+        }
+        &mut commands[index]
     }
 
     /// Counts a command.
@@ -300,7 +314,7 @@ impl ShardStats {
         if result == CallResult::Rejected {
             return self.record_rejected(command);
         }
-        let stats = &mut self.commands[command];
+        let stats = Self::command(&mut self.commands, self.command_count, command);
         stats.calls += 1;
         stats.nanos += nanos;
         if result == CallResult::Failed {
@@ -315,7 +329,7 @@ impl ShardStats {
 
     /// Counts a command that was refused before it was executed.
     pub fn record_rejected(&mut self, command: usize) {
-        self.commands[command].rejected_calls += 1;
+        Self::command(&mut self.commands, self.command_count, command).rejected_calls += 1;
     }
 
     /// Counts an error reply; `message` without its leading `-`.
@@ -334,7 +348,7 @@ impl ShardStats {
         rates.tick_nanos.sample(now_us, counters.tick_nanos);
     }
 
-    /// By dense command index.
+    /// By dense command index; empty if nothing was counted or merged.
     pub fn commands(&self) -> &[CommandStats] {
         &self.commands
     }
@@ -347,9 +361,8 @@ impl ShardStats {
         for (mine, theirs) in self.rates.each_mut().into_iter().zip(theirs.each_mut()) {
             mine.merge(theirs);
         }
-        if self.commands.len() < other.commands.len() {
-            self.commands.resize_with(other.commands.len(), CommandStats::default);
-        }
+        self.command_count = self.command_count.max(other.command_count);
+        self.commands.resize_with(self.command_count, CommandStats::default);
         self.commands.iter_mut().zip(&other.commands).for_each(|(mine, theirs)| mine.merge(theirs));
     }
 

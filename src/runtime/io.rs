@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use super::descriptor::unread_bytes;
 use super::limits::SHARED_BUFFER_BYTES;
 use super::mailbox::{Links, Mailboxes, Members};
-use super::ring::{self, Ring, Wait};
+use super::ring::{Size, Wait};
 use super::transport::{Detached, Layer, Transport};
 use super::{ExecutorId, REPLICATION};
 use crate::resp::Out;
@@ -193,10 +193,11 @@ impl<M> Io<M> {
         let event_fd = mailboxes.event_fd();
         let (kernel, buffers) = match kind {
             DriverKind::IoUring => {
-                let ring = Ring::new()?;
-                let buffers = Buffers::Provided(ring::Buffers::register(&ring)?);
-                mailboxes.announce(ring.fd());
-                (Kernel::Uring(Uring::new(ring, event_fd)), buffers)
+                // Any other shard may stay inactive.
+                let size = if matches!(mailboxes.id(), 0 | REPLICATION) { Size::Full } else { Size::Small };
+                let (uring, buffers) = Uring::new(size, event_fd)?;
+                mailboxes.announce(uring.fd());
+                (Kernel::Uring(uring), Buffers::Provided(buffers))
             }
             DriverKind::Epoll => {
                 let buffer = vec![0; SHARED_BUFFER_BYTES].into_boxed_slice();
@@ -226,7 +227,7 @@ impl<M> Io<M> {
             && uring.enters() == 0
         {
             // SAFETY: the ring has never been entered, and is closed with `self`.
-            unsafe { buffers.free() };
+            unsafe { buffers.unmap() };
         }
     }
 
@@ -270,6 +271,7 @@ impl<M> Io<M> {
 
     /// Takes over a connection: a connected descriptor, or what [`Io::detach`] gave. Nothing is received until [`Io::start_receiving`].
     pub fn attach(&mut self, connection: Detached) -> SocketId {
+        self.prepare_for_sockets();
         let Detached { fd, layer } = connection;
         let id = self.open.add(fd);
         self.has_layers |= layer.is_some();
@@ -298,7 +300,16 @@ impl<M> Io<M> {
 
     /// A socket that is not connected yet. Until [`Io::connect`] has come to its end it may only be closed.
     pub fn new_socket(&mut self) -> SocketId {
+        self.prepare_for_sockets();
         self.open.add_unconnected()
+    }
+
+    fn prepare_for_sockets(&mut self) {
+        if let Kernel::Uring(uring) = &mut self.kernel
+            && uring.enlarge_ring()
+        {
+            self.mailboxes.announce(uring.fd());
+        }
     }
 
     /// Connects a [new socket](Io::new_socket) with this descriptor; [`Event::Connected`] tells how that went. If it has failed, another address may
@@ -465,7 +476,9 @@ impl<M> Io<M> {
 
     /// Whether another executor sleeps, and this one has taken all that it had to say.
     pub fn is_quiet(&self, executor: ExecutorId) -> bool {
-        self.mailboxes.is_parked(executor) && self.mailboxes.waiting_from(executor) == 0
+        self.mailboxes.is_parked(executor)
+            && !self.mailboxes.has_new_queues()
+            && self.mailboxes.waiting_from(executor) == 0
     }
 
     /// The executor that this is.
@@ -484,13 +497,18 @@ impl<M> Io<M> {
     }
 
     /// What [`Executors::start_more`](super::Executors::start_more) needs to know of them.
-    pub fn members(&self) -> Members {
+    pub fn members(&self) -> Members<M> {
         self.mailboxes.members()
     }
 
     /// There are more shards from now on.
     pub fn add_links(&mut self, links: Links<M>) {
         self.mailboxes.add_links(links);
+    }
+
+    /// Frees the mailboxes that were idle since the last call.
+    pub fn shed_mailboxes(&mut self) {
+        self.mailboxes.shed();
     }
 
     /// Whether messages wait for room in the mailbox of an executor that still runs.
@@ -548,8 +566,8 @@ impl<M> Io<M> {
     }
 
     /// The service has been told of everything, and the buffers can be used again.
-    pub(super) fn end_events(&mut self) {
-        ask!(&mut self.kernel, driver => driver.end_events(&mut self.open));
+    pub(super) fn end_events(&mut self, buffers: &mut Buffers) {
+        ask!(&mut self.kernel, driver => driver.end_events(&mut self.open, buffers));
     }
 
     /// Ends an executor: what was sent last still leaves, and listeners are closed for good, so that a successor can have their ports

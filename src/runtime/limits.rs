@@ -7,6 +7,13 @@ use std::time::Duration;
 pub const RING_ENTRIES: u32 = 1024;
 /// Completion queue entries of one ring. The kernel keeps what overflows, at a cost.
 pub const COMPLETION_ENTRIES: u32 = 16 * 1024;
+/// Submission and completion queue entries of the ring of a shard that has not had a connection yet. The kernel
+/// allocates a ring at once, and one of the full size would be half the memory of an inactive shard.
+pub const SMALL_RING_ENTRIES: u32 = 128;
+pub const SMALL_COMPLETION_ENTRIES: u32 = 512;
+/// Receive buffers that a ring starts with. The kernel uses all of them in turn, so each one becomes resident. Their
+/// number doubles after a tick in which a receive found none.
+pub const FIRST_RECEIVE_BUFFERS: u16 = 16;
 /// Provided receive buffers of one ring. Receives that find none are armed again in turn.
 pub const RECEIVE_BUFFERS: u16 = 256;
 /// Size of one provided receive buffer: a pipeline of some dozens of commands.
@@ -19,6 +26,8 @@ pub const READY_EVENTS: usize = 1024;
 pub const ACCEPTS_A_TICK: usize = 64;
 /// Messages in one mailbox; what does not fit waits in the sender's outbox.
 pub const MAILBOX_MESSAGES: usize = 1024;
+/// Capacity of a mailbox when it is first used.
+pub const FIRST_MAILBOX_MESSAGES: usize = 4;
 /// Messages taken from one mailbox in a tick, so that one neighbour cannot starve the sockets.
 pub const MESSAGES_A_TICK: usize = 256;
 /// Pieces of one gathering send (the kernel's UIO_MAXIOV).

@@ -22,6 +22,7 @@ mod io_tests;
 pub mod limits;
 mod mailbox;
 mod reactor;
+mod receive_buffers;
 mod ring;
 mod signal;
 pub mod slice;
@@ -30,6 +31,7 @@ mod start;
 pub mod task;
 #[cfg(test)]
 pub mod testing;
+mod threads;
 mod transport;
 #[cfg(test)]
 mod transport_tests;
@@ -40,9 +42,8 @@ pub use io::{DriverKind, Event, Io, IoCounters, SocketId};
 pub use mailbox::{Links, Members};
 pub use reactor::{Core, Service};
 pub use signal::Signal;
-pub use start::{
-    Choice, Cpus, Executors, FILES_AN_EXECUTOR, Seat, StartError, available_cpus, bind_to, executor_bytes, start,
-};
+pub use start::{Choice, Cpus, Executors, FILES_AN_EXECUTOR, Seat, StartError, available_cpus, executor_bytes, start};
+pub use threads::bind_to;
 pub use transport::{Detached, Progress, Transport};
 pub use worker::Worker;
 

@@ -144,10 +144,11 @@ pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut tell:
         }
     }
     buffers.publish();
-    io.end_events();
+    io.end_events(buffers);
 }
 
 fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
+    io.mailboxes.adopt_queues();
     // What the replication executor brings of a primary's stream comes before the commands of clients that have waited for it on other cores.
     for from in io.executors() {
         // Not what comes meanwhile: a sender may have to hear first what this tick has to say, say that a client does not read.

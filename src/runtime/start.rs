@@ -1,7 +1,4 @@
 //! Starting the executors: what the machine allows, and a thread with its driver for each.
-//!
-//! With io_uring the threads are glommio's. glommio needs io_uring itself, so with epoll they are plain ones, placed in the same way. So are those that are
-//! added to a running node: glommio panics where it cannot start a helper thread, and that would end the process.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -10,17 +7,16 @@ use std::rc::Rc;
 use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
 
-use glommio::{ExecutorJoinHandle, GlommioError, LocalExecutorBuilder, Placement};
 use tracing::{info, warn};
 
 use super::io::{Buffers, DriverKind, Io};
-use super::limits::{MAILBOX_MESSAGES, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use super::mailbox::{Extension, Links, Mailboxes, Members};
 use super::reactor::{self, Core, Service};
-use super::ring::Ring;
+use super::ring::{Ring, Size};
 use super::task::Tasks;
+use super::threads::{self, SpawnError, Thread};
 use super::{ExecutorId, REPLICATION, slice};
-use crate::base::clock;
+use crate::base::{clock, huge_pages};
 
 /// Why the executors could not be started, and what to do about it.
 #[derive(Debug)]
@@ -125,7 +121,7 @@ fn check_io_uring() -> Result<(), StartError> {
     if limit_bytes < MIN_MEMORY_LOCK_BYTES {
         return Err(StartError::MemoryLock { limit_bytes });
     }
-    Ring::new().map(drop).map_err(|error| ring_error("io_uring_setup", error))
+    Ring::new(Size::Full).map(drop).map_err(|error| ring_error("io_uring_setup", error))
 }
 
 fn ring_error(what: &'static str, error: io::Error) -> StartError {
@@ -146,68 +142,10 @@ fn memory_lock_limit() -> u64 {
     limit.rlim_cur
 }
 
-type Outcome = io::Result<()>;
-
-/// A thread that an executor runs on.
-enum Thread {
-    Glommio(ExecutorJoinHandle<Outcome>),
-    Plain(thread::JoinHandle<Outcome>),
-}
-
-impl Thread {
-    /// Starts `run` on a thread, bound to `cpu` if there is one.
-    fn start(
-        by_glommio: bool,
-        name: &str,
-        cpu: Option<usize>,
-        run: impl FnOnce() -> Outcome + Send + 'static,
-    ) -> Result<Thread, StartError> {
-        match by_glommio {
-            true => LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
-                .name(name)
-                .io_memory(GLOMMIO_IO_BYTES)
-                .ring_depth(GLOMMIO_RING_DEPTH)
-                .spawn(move || async move { run() })
-                .map(Thread::Glommio)
-                .map_err(glommio_error),
-            false => thread::Builder::new()
-                .name(name.to_owned())
-                .spawn(move || {
-                    cpu.inspect(|cpu| bind_to(&[*cpu]));
-                    run()
-                })
-                .map(Thread::Plain)
-                .map_err(|error| StartError::Other { what: "thread", error: error.to_string() }),
-        }
-    }
-
-    fn join(self) -> Result<Outcome, StartError> {
-        match self {
-            Thread::Glommio(handle) => handle.join().map_err(glommio_error),
-            Thread::Plain(handle) => {
-                handle.join().map_err(|_| StartError::Other { what: "executor", error: "panicked".into() })
-            }
-        }
-    }
-}
-
-/// Binds this thread to some of the [`available_cpus`].
-pub fn bind_to(cpus: &[usize]) {
-    // SAFETY: an all-zero set is a valid one, and `CPU_SET` checks its index. The kernel reads the set only.
-    let result = unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
-        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set)
-    };
-    if result != 0 {
-        warn!("An executor cannot be bound to its CPU: {}", io::Error::last_os_error());
-    }
-}
-
 /// The threads of executors. They are detached when this is dropped.
 pub struct Executors {
     kind: DriverKind,
-    threads: Vec<Thread>,
+    threads: Vec<Thread<io::Result<()>>>,
 }
 
 /// The CPU of each executor; `None` leaves it to the scheduler.
@@ -221,7 +159,7 @@ impl Executors {
     /// [`Io::executors`].
     pub fn start_more<M: Send + 'static>(
         &self,
-        members: Members,
+        members: Members<M>,
         cpus: &Cpus,
         run: impl Fn(Seat<'_, M>) -> io::Result<()> + Clone + Send + 'static,
     ) -> Result<(Executors, Vec<Links<M>>), StartError> {
@@ -235,25 +173,22 @@ impl Executors {
     /// Waits until all have ended.
     pub fn join(self) -> Result<(), String> {
         for thread in self.threads {
-            let outcome = thread.join().map_err(|error| error.to_string())?;
-            outcome.map_err(|error| format!("An executor has ended: {error}"))?;
+            let outcome = thread.join().map_err(|_| "An executor has panicked")?;
+            outcome.transpose().map_err(|error| format!("An executor has ended: {error}"))?;
         }
         Ok(())
     }
 }
 
-/// Descriptors an executor keeps open at most: our ring, glommio's three, and what they wake each other with.
+/// Descriptors an executor keeps open at most: our small and our full ring, glommio's three, and what they wake each other with.
 pub const FILES_AN_EXECUTOR: u64 = 8;
 
-/// About what the executors of so many shards take: their receive buffers, and a mailbox for each ordered pair.
-pub fn executor_bytes<M>(shards: usize) -> usize {
-    (shards + 1) * (usize::from(RECEIVE_BUFFERS) * RECEIVE_BUFFER_BYTES + shards * MAILBOX_MESSAGES * size_of::<M>())
+/// About how much of `used_memory` the executors of `shards` empty shards take once each has sent to all others.
+pub fn executor_bytes(shards: usize) -> usize {
+    const BYTES_PER_EXECUTOR: usize = 128 * 1024;
+    const BYTES_PER_MAILBOX: usize = 1024;
+    (shards + 1) * (BYTES_PER_EXECUTOR + shards * BYTES_PER_MAILBOX)
 }
-
-/// Memory glommio registers for its own I/O, of which we do next to none.
-const GLOMMIO_IO_BYTES: usize = 64 * 1024;
-/// Depth of glommio's own rings, likewise.
-const GLOMMIO_RING_DEPTH: usize = 8;
 
 /// A thread with its driver, for the service that is to run there.
 pub struct Seat<'a, M> {
@@ -323,42 +258,44 @@ pub fn start<M: Send + 'static>(
 
 fn start_with<M: Send + 'static>(
     kind: DriverKind,
-    members: Members,
+    members: Members<M>,
     cpus: &Cpus,
     run: impl Fn(Seat<'_, M>) -> io::Result<()> + Clone + Send + 'static,
 ) -> Result<(Executors, Vec<Links<M>>), StartError> {
-    let by_glommio = kind == DriverKind::IoUring && members.shards() == 0;
+    huge_pages::prepare_for(cpus.shards.len());
     let Extension { links, ends } = members
         .extend(cpus.shards.len())
         .map_err(|error| StartError::Other { what: "eventfd", error: error.to_string() })?;
-    let (ready, reports) = mpsc::channel();
     // No service is made before all drivers are there; an executor whose signal is dropped ends.
     let mut signals = Vec::new();
     let all_made = Arc::new(Barrier::new(ends.len() + 1));
     let mut threads = Vec::new();
-    for (at, mailboxes) in ends.into_iter().enumerate() {
-        let (run, ready, all_made) = (run.clone(), ready.clone(), all_made.clone());
-        let (signal, go) = mpsc::channel();
+    // One at a time, so that no executor takes the room that another has checked for.
+    let started = ends.into_iter().try_for_each(|mailboxes| {
+        let (run, all_made) = (run.clone(), all_made.clone());
+        let ((signal, go), (ready, driver)) = (mpsc::channel(), mpsc::channel());
         signals.push(signal);
         let (name, cpu) = match mailboxes.id() {
             REPLICATION => ("basalt-repl".to_owned(), cpus.replication),
             shard => (format!("basalt-{shard}"), cpus.shards[shard]),
         };
-        // Nobody listens only if the starter has given up already.
-        let report = move |made| drop(ready.send((at, made)));
+        let report = move |made| drop(ready.send(made));
         let serve = move || serve(kind, mailboxes, run, report, go, &all_made);
-        threads.push(Thread::start(by_glommio, &name, cpu, serve)?);
-    }
-    drop(ready);
-    let mut reported = vec![false; threads.len()];
-    for _ in 0..threads.len() {
-        match reports.recv() {
-            Ok((at, Ok(()))) => reported[at] = true,
-            Ok((_, Err(error))) if kind == DriverKind::IoUring => return Err(ring_error("io_uring", error)),
-            Ok((_, Err(error))) => return Err(StartError::Other { what: "epoll", error: error.to_string() }),
-            // Some thread has ended without a report: its executor could not be made.
-            Err(_) => return Err(first_failure(threads, &reported)),
-        }
+        threads.push(threads::spawn(kind, &name, cpu, serve).map_err(|error| match error {
+            SpawnError::Thread(error) => StartError::Other { what: "thread", error: error.to_string() },
+            SpawnError::Executor(error) => ring_error("executor", error),
+        })?);
+        let made = driver.recv().unwrap_or_else(|_| Err(io::Error::other("the executor ended at its start")));
+        made.map_err(|error| match kind {
+            DriverKind::IoUring => ring_error("io_uring", error),
+            DriverKind::Epoll => StartError::Other { what: "epoll", error: error.to_string() },
+        })
+    });
+    if let Err(error) = started {
+        // The next attempt may need their threads and descriptors.
+        drop(signals);
+        threads.into_iter().for_each(|thread| drop(thread.join()));
+        return Err(error);
     }
     for signal in signals {
         // An executor that has ended since is noticed when it is joined.
@@ -366,22 +303,6 @@ fn start_with<M: Send + 'static>(
     }
     all_made.wait();
     Ok((Executors { kind, threads }, links))
-}
-
-/// Why an executor that has not reported could not be made.
-fn first_failure(threads: Vec<Thread>, reported: &[bool]) -> StartError {
-    let silent = threads.into_iter().zip(reported).find(|(_, reported)| !**reported);
-    match silent.map(|(thread, _)| thread.join()) {
-        Some(Err(error)) => error,
-        _ => StartError::Other { what: "executor", error: "ended at start".into() },
-    }
-}
-
-fn glommio_error(error: GlommioError<()>) -> StartError {
-    match error {
-        GlommioError::IoError(error) => ring_error("executor", error),
-        error => StartError::Other { what: "executor", error: error.to_string() },
-    }
 }
 
 fn serve<M: Send + 'static>(

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::io::{Buffers, DriverKind, Event, Io};
 use super::reactor::{self, Core, Service};
-use super::ring::{Ring, Wait};
+use super::ring::{Ring, Size, Wait};
 use super::task::Tasks;
 use super::{ExecutorId, mailbox};
 use crate::resp::{Attachment, Draws, Pool, Proto};
@@ -25,12 +25,13 @@ pub fn core<S: Service>(service: S, io: Io<S::Message>) -> Rc<Core<S>> {
 
 /// The next message from an executor, if one has arrived.
 pub fn take<M>(io: &mut Io<M>, from: ExecutorId) -> Option<M> {
+    io.mailboxes.adopt_queues();
     io.mailboxes.take(from)
 }
 
 /// Whether a message of anybody has arrived.
 pub fn has_mail<M>(io: &Io<M>) -> bool {
-    io.executors().any(|from| io.mailboxes.waiting_from(from) > 0)
+    io.mailboxes.waiting()
 }
 
 /// Sends what was posted.
@@ -77,7 +78,7 @@ impl Lone {
 pub fn drivers() -> impl Iterator<Item = DriverKind> {
     [DriverKind::Epoll, DriverKind::IoUring]
         .into_iter()
-        .filter(|kind| *kind == DriverKind::Epoll || Ring::new().is_ok())
+        .filter(|kind| *kind == DriverKind::Epoll || Ring::new(Size::Small).is_ok())
 }
 
 /// So many numbers, made while they are sent.

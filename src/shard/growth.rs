@@ -33,7 +33,7 @@ const ENDING: &str = "the server is shutting down";
 /// What the main thread is asked for.
 pub enum Request {
     /// To start the shards that this configuration has beyond the members, if any. The error is for the operator.
-    Start { config: Arc<Config>, members: Members, reply: mpsc::Sender<Result<Option<Newcomers>, String>> },
+    Start { config: Arc<Config>, members: Members<Message>, reply: mpsc::Sender<Result<Option<Newcomers>, String>> },
     /// To wait for these, too, when the process ends.
     Joined(Executors),
     /// To wait for all executors to end.

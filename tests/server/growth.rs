@@ -179,11 +179,11 @@ fn shards_that_never_join_end_and_hold_up_no_shutdown() {
 
 #[test]
 fn no_shards_are_added_that_would_displace_the_data() {
-    let server = start("1", &["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]);
+    let server = start("1", &["--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"]);
     let mut conn = server.conn();
     grow(&mut conn, 6);
-    let refused = conn.cmd("CONFIG SET shards 9").text();
-    assert!(refused.contains("9 shards would take") && refused.contains("'maxmemory'"), "{refused}");
+    let refused = conn.cmd("CONFIG SET shards 20").text();
+    assert!(refused.contains("20 shards would take") && refused.contains("'maxmemory'"), "{refused}");
 }
 
 #[test]

@@ -5,7 +5,8 @@ use std::os::fd::RawFd;
 
 use super::socket_table::Open;
 use super::{Event, SocketId};
-use crate::runtime::ring::{self, Wait};
+use crate::runtime::receive_buffers::ReceiveBuffers;
+use crate::runtime::ring::Wait;
 use crate::runtime::socket::Socket;
 
 /// What a driver does. It is asked only for what the socket may do in its present state.
@@ -57,7 +58,7 @@ pub trait Driver {
     fn next(&mut self, open: &mut Open, buffers: &mut Buffers) -> Option<Completed>;
 
     /// Everything of this tick was taken, and buffers have been given back.
-    fn end_events(&mut self, open: &mut Open);
+    fn end_events(&mut self, open: &mut Open, buffers: &mut Buffers);
 
     /// How often the kernel was entered.
     fn enters(&self) -> u64;
@@ -66,7 +67,7 @@ pub trait Driver {
 /// Received bytes lie here until the service has seen them.
 pub enum Buffers {
     /// The kernel's own choice among those that it was given.
-    Provided(ring::Buffers),
+    Provided(ReceiveBuffers),
     /// One after the other in the same place.
     One(Box<[u8]>),
 }

@@ -524,7 +524,7 @@ impl Driver for Epoll {
         })
     }
 
-    fn end_events(&mut self, _: &mut Open) {}
+    fn end_events(&mut self, _: &mut Open, _: &mut Buffers) {}
 
     fn enters(&self) -> u64 {
         self.waits

@@ -6,13 +6,15 @@ use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::time::Instant;
 
 use io_uring::{cqueue, opcode, squeue, types};
+use tracing::warn;
 
 use super::driver::{Buffers, Completed, Driver};
 use super::socket_table::{Open, tag, untag};
 use super::{Event, SocketId};
 use crate::runtime::activity::Activity;
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, RECEIVE_BUFFERS};
-use crate::runtime::ring::{BUFFER_GROUP, Ring, Wait};
+use crate::runtime::receive_buffers::{BufferTable, ReceiveBuffers};
+use crate::runtime::ring::{BUFFER_GROUP, Ring, Size, Wait};
 use crate::runtime::socket::{Outgoing, Receiving, Socket};
 use crate::runtime::{descriptor, signal};
 
@@ -49,8 +51,17 @@ fn is_end_of_quiet_send(open: &mut Open, completion: &cqueue::Entry) -> bool {
             .is_ok_and(|bytes| open.socket(id).is_some_and(|socket| socket.ends_quietly(bytes)))
 }
 
+/// The way from a small ring to one of the full size.
+enum Enlargement {
+    /// The ring is small, and has had no socket.
+    Pending(BufferTable),
+    /// The ring stays as it is. A replaced ring is kept open, as another executor may still post a wake-up to it.
+    Settled { _replaced: Option<Box<Ring>> },
+}
+
 pub struct Uring {
     ring: Ring,
+    enlargement: Enlargement,
     /// Completions that belong to this tick and have not been taken: what its work causes belongs to the next one.
     left: usize,
     /// Sockets that found no receive buffer, in the order in which they get one.
@@ -74,9 +85,21 @@ pub struct Uring {
 }
 
 impl Uring {
-    pub fn new(ring: Ring, event_fd: RawFd) -> Uring {
+    pub fn new(size: Size, event_fd: RawFd) -> io::Result<(Uring, ReceiveBuffers)> {
+        let ring = Ring::new(size)?;
+        let buffers = ReceiveBuffers::new()?;
+        // SAFETY: the buffers are new, and are unmapped only if the ring never receives.
+        if let Err(error) = unsafe { ring.register(buffers.table()) } {
+            // SAFETY: they belong to no ring.
+            unsafe { buffers.unmap() };
+            return Err(error);
+        }
         let mut uring = Uring {
             ring,
+            enlargement: match size {
+                Size::Small => Enlargement::Pending(buffers.table()),
+                Size::Full => Enlargement::Settled { _replaced: None },
+            },
             left: 0,
             starved: VecDeque::new(),
             watched: Vec::new(),
@@ -90,7 +113,48 @@ impl Uring {
             broken: None,
         };
         uring.poll_own_event_fd();
-        uring
+        Ok((uring, buffers))
+    }
+
+    pub fn fd(&self) -> RawFd {
+        self.ring.fd()
+    }
+
+    /// Replaces a small ring by one of the full size; to be called before a socket is added. Returns whether it did.
+    /// If the kernel refuses the new ring, the small one serves the sockets, with more system calls under load.
+    pub fn enlarge_ring(&mut self) -> bool {
+        let Enlargement::Pending(table) = self.enlargement else { return false };
+        // SAFETY: the small ring has had no socket, and gets none if this succeeds.
+        let full = Ring::new(Size::Full).and_then(|ring| unsafe { ring.register(table) }.map(|()| ring));
+        let replaced = full.map(|mut full| {
+            self.drain_ring();
+            full.enters = self.ring.enters;
+            Box::new(std::mem::replace(&mut self.ring, full))
+        });
+        if let Err(error) = &replaced {
+            warn!(
+                "A shard keeps its small io_uring ring, which is slower with many clients: {error}. \
+                 Check the limits of locked memory ('ulimit -l') and open files ('ulimit -n')."
+            );
+        }
+        let is_replaced = replaced.is_ok();
+        self.enlargement = Enlargement::Settled { _replaced: replaced.ok() };
+        is_replaced
+    }
+
+    /// Cancels all requests and keeps their completions. Without sockets these are accepts, polls and pauses, and each
+    /// is armed again when its completion is taken.
+    fn drain_ring(&mut self) {
+        self.push(opcode::AsyncCancel2::new(types::CancelBuilder::any()).build(), token_data(Op::Ignore, 0));
+        // The kernel runs a limited amount of deferred work per call.
+        let mut kept = None;
+        while kept.replace(self.early.len()) != Some(self.early.len()) {
+            if let Err(error) = self.ring.enter(Wait::No, 0) {
+                self.broken.get_or_insert(error);
+            }
+            self.early.extend(std::iter::from_fn(|| self.ring.next()));
+        }
+        self.is_urgent = true;
     }
 
     fn push(&mut self, entry: squeue::Entry, data: u64) {
@@ -206,7 +270,7 @@ impl Uring {
             return Event::Accepted { listener, fd }.into();
         }
         let error = io::Error::from_raw_os_error(-result);
-        if closed || descriptor::is_of_client(&error) {
+        if closed || result == -libc::ECANCELED || descriptor::is_of_client(&error) {
             if ended {
                 self.listen(open, place);
             }
@@ -440,7 +504,13 @@ impl Driver for Uring {
         Some(self.complete(open, &completion))
     }
 
-    fn end_events(&mut self, open: &mut Open) {
+    fn end_events(&mut self, open: &mut Open, buffers: &mut Buffers) {
+        if self.starved.is_empty() {
+            return;
+        }
+        if let Buffers::Provided(buffers) = buffers {
+            buffers.circulate_more();
+        }
         self.feed_starved(open);
     }
 

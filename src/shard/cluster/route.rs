@@ -1,6 +1,6 @@
 //! The rules of redirection, as functions of a topology. Their order and texts are those of Redis and Valkey.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use crate::commands::traits::Traits;
 use crate::commands::{Command, Error, Flags, keys};
@@ -103,12 +103,19 @@ pub fn moves_keys(command: &Command) -> bool {
 }
 
 /// A topology, prepared for routing.
-#[derive(Default)]
 pub struct View {
     pub topology: Arc<Topology>,
     /// The slots of this node or its primary that are not open; none while the cluster is down.
     stable: SlotSet,
     is_replica: bool,
+}
+
+impl Default for View {
+    fn default() -> View {
+        /// A topology takes 32 KiB, so all shards share the empty one.
+        static EMPTY: LazyLock<Arc<Topology>> = LazyLock::new(Arc::default);
+        View::new(EMPTY.clone())
+    }
 }
 
 impl View {

@@ -115,6 +115,7 @@ impl Shard {
         // What a burst has left for reuse goes by and by; a steady flow makes up for it at next to no cost.
         self.clients.shed();
         self.batches.shed();
+        io.shed_mailboxes();
         self.give_back_memory();
         self.sweep_clients(io);
         self.find_hung_up(io);

@@ -1,0 +1,200 @@
+//! Which parts of the allocator's memory get transparent huge pages, in a node with many shards.
+//!
+//! mimalloc gives each thread its own block of 64 KiB or more per size class. An inactive shard uses a few KiB of each,
+//! but huge pages would make all of them resident: several MiB per shard. Data fills its blocks, and is found faster
+//! in huge pages. So the allocator's first address ranges are cut into regions of one huge page, and a thread decides:
+//! - a region that is mostly resident becomes a huge page, which costs next to no memory
+//! - a region that is sparsely used keeps small pages
+//! - an untouched region gets a huge page at its first fault only once the node holds much data
+//!
+//! A node with few shards wastes little, and leaves all of this to the allocator and the kernel.
+
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use std::{fs, thread};
+
+use super::memory;
+use super::sys::{self, PageAdvice, SmallPages};
+
+/// Up to this number of shards, all memory may be in huge pages.
+const FEW_SHARDS: usize = 4;
+/// Address space that is managed per shard: more than the blocks of a shard without data take.
+const MANAGED_BYTES_PER_SHARD: usize = 16 << 20;
+/// From this much used memory per shard on, new memory is most likely filled by data.
+const MUCH_DATA_PER_SHARD: usize = 2 << 20;
+/// A region becomes a huge page when this share of it is resident, and returns to small pages below the second share.
+const DENSE_PERCENT: usize = 75;
+const SPARSE_PERCENT: usize = 50;
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// Regions that are copied into huge pages per review. Each copy stalls the threads that touch that region.
+const COLLAPSES_PER_REVIEW: usize = 16;
+const SETTINGS: &str = "/sys/kernel/mm/transparent_hugepage";
+
+static HELD_BACK: Mutex<Option<SmallPages>> = Mutex::new(None);
+static MANAGED: Mutex<Option<Regions>> = Mutex::new(None);
+
+/// Keeps huge pages from the process until [`prepare_for`] knows its shards. To be called before the first allocation.
+pub fn hold_back() {
+    *HELD_BACK.lock().unwrap_or_else(PoisonError::into_inner) = SmallPages::begin();
+}
+
+/// Prepares for a node of `shards` shards; to be called before their threads start. Where the kernel has no huge pages
+/// or a sandbox hides what this needs, it does nothing.
+pub fn prepare_for(shards: usize) {
+    let held_back = HELD_BACK.lock().unwrap_or_else(PoisonError::into_inner).take();
+    if shards > FEW_SHARDS {
+        manage(shards);
+    } else if let Some(held_back) = held_back {
+        drop(held_back);
+        collapse_touched_regions();
+    }
+}
+
+/// Makes huge pages where faults would have got them without [`hold_back`].
+fn collapse_touched_regions() {
+    let (Some(region_bytes), Some(arena)) = (huge_page_bytes(), memory::first_arena()) else { return };
+    let mut flags = Vec::new();
+    for region in region_starts(&arena, region_bytes).map(|start| start..start + region_bytes) {
+        if sys::resident_bytes_in(region.clone(), &mut flags).is_ok_and(|resident| resident > 0) {
+            sys::advise(region, PageAdvice::Collapse);
+        }
+    }
+}
+
+/// The size of a transparent huge page; `None` if the host has none or has switched them off.
+fn huge_page_bytes() -> Option<usize> {
+    let setting = |name: &str| fs::read_to_string(format!("{SETTINGS}/{name}")).ok();
+    setting("enabled").filter(|enabled| !enabled.contains("[never]"))?;
+    setting("hpage_pmd_size")?.trim().parse().ok().filter(|bytes| *bytes > 0)
+}
+
+/// The start addresses of the whole regions within `addresses`.
+fn region_starts(addresses: &Range<usize>, region_bytes: usize) -> impl Iterator<Item = usize> + use<> {
+    (addresses.start.div_ceil(region_bytes)..addresses.end / region_bytes).map(move |number| number * region_bytes)
+}
+
+fn manage(shards: usize) {
+    let mut managed = MANAGED.lock().unwrap_or_else(PoisonError::into_inner);
+    if managed.is_none() {
+        let start_reviews = || thread::Builder::new().name("huge-pages".into()).spawn(keep_reviewing).is_ok();
+        *managed = Regions::new().filter(|_| start_reviews());
+    }
+    if let Some(regions) = &mut *managed {
+        regions.cover(shards);
+    }
+}
+
+fn keep_reviewing() {
+    loop {
+        thread::sleep(REVIEW_INTERVAL);
+        if let Some(regions) = &mut *MANAGED.lock().unwrap_or_else(PoisonError::into_inner) {
+            regions.review_if_changed();
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pages {
+    Small,
+    /// The region was untouched, and its first fault gets a huge page.
+    HugeAtFault,
+    Huge,
+}
+
+impl Pages {
+    fn next(self, resident_percent: usize, has_much_data: bool) -> Pages {
+        match (self, resident_percent) {
+            (_, 0) if has_much_data => Pages::HugeAtFault,
+            (_, DENSE_PERCENT..) | (Pages::Huge, SPARSE_PERCENT..) => Pages::Huge,
+            // The kernel had no huge page at the fault, and may make one later.
+            (Pages::HugeAtFault, 1..) if has_much_data => Pages::HugeAtFault,
+            _ => Pages::Small,
+        }
+    }
+}
+
+struct Regions {
+    region_bytes: usize,
+    /// The start address of each region, with its pages.
+    regions: Vec<(usize, Pages)>,
+    shards: usize,
+    /// The resident bytes of the process at the last review that left nothing to do.
+    reviewed_at: Option<usize>,
+}
+
+impl Regions {
+    fn new() -> Option<Regions> {
+        Some(Regions { region_bytes: huge_page_bytes()?, regions: Vec::new(), shards: 0, reviewed_at: None })
+    }
+
+    /// Manages enough address space for `shards` shards.
+    fn cover(&mut self, shards: usize) {
+        if self.shards == 0 {
+            memory::first_arena().into_iter().for_each(|arena| self.add(arena));
+        }
+        self.shards = self.shards.max(shards);
+        let missing = (self.shards * MANAGED_BYTES_PER_SHARD).saturating_sub(self.regions.len() * self.region_bytes);
+        if missing > 0 {
+            memory::reserve_arena(missing + 2 * self.region_bytes).into_iter().for_each(|arena| self.add(arena));
+        }
+        self.review();
+    }
+
+    fn add(&mut self, addresses: Range<usize>) {
+        self.regions.extend(region_starts(&addresses, self.region_bytes).map(|start| (start, Pages::Small)));
+        sys::advise(addresses, PageAdvice::Small);
+    }
+
+    fn review_if_changed(&mut self) {
+        let resident = memory::resident_bytes().unwrap_or(0);
+        if self.reviewed_at.is_none_or(|before| before.abs_diff(resident) >= self.region_bytes / 2) {
+            self.reviewed_at = self.review().then_some(resident);
+        }
+    }
+
+    /// Gives each region the pages that fit its use. Returns false if some have to wait for the next review.
+    fn review(&mut self) -> bool {
+        let has_much_data = memory::used_bytes() >= self.shards * MUCH_DATA_PER_SHARD;
+        let (mut collapses, mut flags) = (0, Vec::new());
+        for (start, pages) in &mut self.regions {
+            let region = *start..*start + self.region_bytes;
+            let Ok(resident) = sys::resident_bytes_in(region.clone(), &mut flags) else { continue };
+            let next = pages.next((resident * 100).div_ceil(self.region_bytes), has_much_data);
+            match (*pages, next) {
+                (Pages::Small, Pages::Huge) => {
+                    collapses += 1;
+                    if collapses > COLLAPSES_PER_REVIEW {
+                        continue;
+                    }
+                    sys::advise(region.clone(), PageAdvice::Huge);
+                    sys::advise(region, PageAdvice::Collapse);
+                }
+                (Pages::Small, Pages::HugeAtFault) => sys::advise(region, PageAdvice::Huge),
+                (Pages::HugeAtFault | Pages::Huge, Pages::Small) => sys::advise(region, PageAdvice::Small),
+                (Pages::Small, Pages::Small) | (Pages::HugeAtFault | Pages::Huge, Pages::HugeAtFault | Pages::Huge) => {
+                }
+            }
+            *pages = next;
+        }
+        collapses <= COLLAPSES_PER_REVIEW
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Pages::{Huge, HugeAtFault, Small};
+
+    #[test]
+    fn pages_follow_the_use_of_a_region() {
+        let percents = [0, 10, 60, 80];
+        assert_eq!(percents.map(|percent| Small.next(percent, false)), [Small, Small, Small, Huge]);
+        assert_eq!(percents.map(|percent| Small.next(percent, true)), [HugeAtFault, Small, Small, Huge]);
+        assert_eq!(percents.map(|percent| Huge.next(percent, false)), [Small, Small, Huge, Huge]);
+        assert_eq!(percents.map(|percent| HugeAtFault.next(percent, false)), [Small, Small, Small, Huge]);
+        assert_eq!(
+            percents.map(|percent| HugeAtFault.next(percent, true)),
+            [HugeAtFault, HugeAtFault, HugeAtFault, Huge]
+        );
+    }
+}

@@ -1,0 +1,107 @@
+use super::*;
+
+/// The replication executor and shard 0.
+fn pair() -> (Mailboxes<usize>, Mailboxes<usize>) {
+    let mut ends = mesh(1).expect("mailboxes");
+    (ends.remove(0), ends.remove(0))
+}
+
+fn send(sender: &mut Mailboxes<usize>, to: ExecutorId, messages: std::ops::Range<usize>) {
+    messages.for_each(|message| sender.post(to, message));
+    sender.flush(|_, _| {});
+}
+
+fn take_all(receiver: &mut Mailboxes<usize>, from: ExecutorId) -> Vec<usize> {
+    receiver.adopt_queues();
+    let waiting = receiver.waiting_from(from);
+    let taken: Vec<usize> = std::iter::from_fn(|| receiver.take(from)).collect();
+    assert_eq!(taken.len(), waiting);
+    taken
+}
+
+#[test]
+fn a_queue_is_allocated_by_its_first_message_which_prevents_a_sleep() {
+    let (mut sender, mut receiver) = pair();
+    assert_eq!(sender.link(0).capacity(), 0);
+    send(&mut sender, 0, 0..1);
+    assert_eq!((sender.link(0).capacity(), sender.untaken(0)), (FIRST_MAILBOX_MESSAGES, 1));
+    assert!(!receiver.park());
+    assert_eq!(take_all(&mut receiver, REPLICATION), [0]);
+    assert!(receiver.park());
+}
+
+#[test]
+fn a_queue_grows_up_to_the_limit_and_keeps_the_order() {
+    let (mut sender, mut receiver) = pair();
+    let mut sent = 0;
+    while !sender.holding() {
+        send(&mut sender, 0, sent..sent + 3);
+        sent += 3;
+        assert!(sent < 2 * MAILBOX_MESSAGES + 3);
+    }
+    assert_eq!(sender.link(0).capacity(), MAILBOX_MESSAGES);
+    let mut taken = take_all(&mut receiver, REPLICATION);
+    send(&mut sender, 0, 0..0);
+    taken.extend(take_all(&mut receiver, REPLICATION));
+    assert!(taken.into_iter().eq(0..sent));
+}
+
+#[test]
+fn an_idle_queue_is_freed_but_not_with_messages() {
+    let (mut sender, mut receiver) = pair();
+    let shed = |sender: &mut Mailboxes<usize>, receiver: &mut Mailboxes<usize>| {
+        (0..2).for_each(|_| sender.shed());
+        receiver.shed();
+    };
+    send(&mut sender, 0, 0..100);
+    shed(&mut sender, &mut receiver);
+    assert_eq!(take_all(&mut receiver, REPLICATION).len(), 100);
+    shed(&mut sender, &mut receiver);
+    assert!(sender.link(0).to.is_none() && receiver.link(REPLICATION).from.is_none());
+    send(&mut sender, 0, 7..8);
+    assert_eq!(take_all(&mut receiver, REPLICATION), [7]);
+}
+
+#[test]
+fn messages_of_a_new_shard_wait_until_its_link_is_taken() {
+    let (_replication, mut old) = pair();
+    let Extension { mut links, mut ends } = old.members().extend(2).expect("mailboxes");
+    send(&mut ends[0], 0, 0..10);
+    old.adopt_queues();
+    assert!(!old.waiting());
+    old.add_links(links.remove(1));
+    assert!(take_all(&mut old, 1).into_iter().eq(0..10));
+}
+
+#[test]
+fn nothing_is_kept_for_an_executor_that_left_before_the_first_message() {
+    let (mut sender, mut receiver) = pair();
+    receiver.leave();
+    send(&mut sender, 0, 0..2 * MAILBOX_MESSAGES);
+    assert!(!sender.holding());
+}
+
+#[test]
+fn queues_grow_and_are_freed_while_another_thread_takes_messages() {
+    const MESSAGES: usize = 50_000;
+    let (mut sender, mut receiver) = pair();
+    let sending = std::thread::spawn(move || {
+        for first in (0..MESSAGES).step_by(10) {
+            send(&mut sender, 0, first..first + 10);
+            (0..2).for_each(|_| sender.shed());
+        }
+        while sender.holding() {
+            send(&mut sender, 0, 0..0);
+        }
+    });
+    let mut next = 0;
+    while next < MESSAGES {
+        receiver.adopt_queues();
+        receiver.shed();
+        while let Some(message) = receiver.take(REPLICATION) {
+            assert_eq!(message, next);
+            next += 1;
+        }
+    }
+    sending.join().expect("the sender ends");
+}

@@ -1,0 +1,167 @@
+//! The threads that executors run on: inside a glommio executor with io_uring, plain with epoll.
+//!
+//! Guarantee: a thread that cannot be started is an error for the caller and never ends the process, so a node that
+//! adds shards at a limit of threads, descriptors or locked memory keeps serving.
+//!
+//! glommio panics if it cannot start its helper thread, and a panic aborts the process. So a trial thread first checks
+//! that there is room. Another process may take that room before glommio does. For that case a panic hook reports the
+//! error and parks the thread for good: until its job arrives, the thread holds nothing that another one needs.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Once, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+use std::{io, panic};
+
+use glommio::{GlommioError, LocalExecutorBuilder, Placement, ReactorErrorKind};
+use tracing::warn;
+
+use super::io::DriverKind;
+use crate::base::memory;
+
+/// The least memory that glommio registers for its own I/O, of which we do none.
+const GLOMMIO_IO_BYTES: usize = 64 * 1024;
+/// Depth of glommio's own rings, likewise.
+const GLOMMIO_RING_DEPTH: usize = 8;
+/// How long the kernel may take to stop counting a trial thread that has ended.
+const TRIAL_RELEASE_WAIT: Duration = Duration::from_secs(1);
+
+/// Why a thread with its executor could not be started.
+#[derive(Debug)]
+pub enum SpawnError {
+    Thread(io::Error),
+    /// glommio could not get its rings or descriptors.
+    Executor(io::Error),
+}
+
+type Report = mpsc::Sender<Result<(), SpawnError>>;
+
+thread_local! {
+    /// Where the outcome of this thread's start goes, until it is known.
+    static STARTING: Cell<Option<Report>> = const { Cell::new(None) };
+}
+
+/// A thread that runs a job. Its result is `None` only if [`spawn`] has failed.
+pub type Thread<T> = JoinHandle<Option<T>>;
+
+/// Runs `job` on a new thread, bound to `cpu` if there is one. Returns once the thread has all that it needs.
+pub fn spawn<T: Send + 'static>(
+    kind: DriverKind,
+    name: &str,
+    cpu: Option<usize>,
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Result<Thread<T>, SpawnError> {
+    static SERIAL: AtomicUsize = AtomicUsize::new(1);
+    let name = match kind {
+        // As glommio names its threads.
+        DriverKind::IoUring => format!("{name}-{}", SERIAL.fetch_add(1, Ordering::Relaxed)),
+        DriverKind::Epoll => name.to_owned(),
+    };
+    let ((report, outcome), (give_job, take_job)) = (mpsc::channel(), mpsc::channel());
+    let body = move || {
+        STARTING.set(Some(report));
+        cpu.inspect(|cpu| bind_to(&[*cpu]));
+        let run = move || {
+            report_start(Ok(()));
+            take_job.recv().ok().map(|job: Box<dyn FnOnce() -> T + Send>| job())
+        };
+        match kind {
+            DriverKind::IoUring => run_in_glommio(run).map_err(|error| report_start(Err(error))).ok().flatten(),
+            DriverKind::Epoll => run(),
+        }
+    };
+    let thread = thread::Builder::new().name(name).spawn(body).map_err(SpawnError::Thread)?;
+    outcome.recv().unwrap_or_else(|_| Err(SpawnError::Thread(io::Error::other("ended at its start"))))?;
+    // The thread waits for this.
+    drop(give_job.send(Box::new(job)));
+    Ok(thread)
+}
+
+/// Sends the outcome of this thread's start. Returns false if the start is over.
+fn report_start(outcome: Result<(), SpawnError>) -> bool {
+    let report = STARTING.try_with(Cell::take).ok().flatten();
+    report.is_some_and(|report| report.send(outcome).is_ok())
+}
+
+fn run_in_glommio<T>(run: impl FnOnce() -> T) -> Result<T, SpawnError> {
+    try_one_more_thread().map_err(SpawnError::Thread)?;
+    park_on_panic_at_start();
+    let before = memory::thread_bytes();
+    // The thread is bound already. glommio's own placement reads the topology of all CPUs for each executor.
+    let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(GLOMMIO_IO_BYTES);
+    let executor = builder.ring_depth(GLOMMIO_RING_DEPTH).make().map_err(|error| match error {
+        GlommioError::IoError(error) => SpawnError::Executor(error),
+        GlommioError::ReactorError(ReactorErrorKind::MemLockLimit(..)) => {
+            SpawnError::Executor(io::Error::from_raw_os_error(libc::ENOMEM))
+        }
+        error => SpawnError::Executor(io::Error::other(error.to_string())),
+    })?;
+    // Like our rings, glommio's memory is no part of `used_memory`. Most of it is never touched.
+    let glommio_bytes = memory::thread_bytes() - before;
+    memory::adjust(-glommio_bytes);
+    let result = executor.run(async move { run() });
+    memory::adjust(glommio_bytes);
+    Ok(result)
+}
+
+/// Starts a thread that ends at once, and waits until the kernel no longer counts it against any limit.
+fn try_one_more_thread() -> io::Result<()> {
+    // SAFETY: `gettid` has no preconditions.
+    let trial = thread::Builder::new().spawn(|| unsafe { libc::syscall(libc::SYS_gettid) })?;
+    let id = trial.join().map_err(|_| io::Error::other("the trial thread panicked"))?;
+    let (process, deadline) = (libc::c_long::from(std::process::id() as i32), Instant::now() + TRIAL_RELEASE_WAIT);
+    // SAFETY: signal 0 sends nothing; it only checks whether this process still has the thread.
+    while unsafe { libc::syscall(libc::SYS_tgkill, process, id, 0) } == 0 && Instant::now() < deadline {
+        thread::sleep(Duration::from_micros(50));
+    }
+    Ok(())
+}
+
+/// Turns a panic of a thread that is still starting into its reported error. Other panics go to the previous hook.
+fn park_on_panic_at_start() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let previous = panic::take_hook();
+        panic::set_hook(Box::new(move |panicked| {
+            if report_start(Err(SpawnError::Thread(io::Error::other(panicked.to_string().replace('\n', " "))))) {
+                loop {
+                    thread::park();
+                }
+            }
+            previous(panicked);
+        }));
+    });
+}
+
+/// Binds this thread to some of the [`available_cpus`](super::available_cpus).
+pub fn bind_to(cpus: &[usize]) {
+    // SAFETY: an all-zero set is a valid one, and `CPU_SET` checks its index. The kernel reads the set only.
+    let result = unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
+        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set)
+    };
+    if result != 0 {
+        warn!("An executor cannot be bound to its CPU: {}", io::Error::last_os_error());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_during_the_start_is_reported_and_does_not_unwind() {
+        park_on_panic_at_start();
+        let (report, outcome) = mpsc::channel();
+        let starting = thread::spawn(move || {
+            STARTING.set(Some(report));
+            panic!("failed to spawn thread");
+        });
+        let error = outcome.recv().expect("a report").expect_err("a failure");
+        assert!(format!("{error:?}").contains("failed to spawn thread"), "{error:?}");
+        assert!(!starting.is_finished());
+        assert!(thread::spawn(|| panic!("after the start")).join().is_err());
+    }
+}
