@@ -63,6 +63,8 @@ pub struct Failover {
     pub request: Option<Request>,
     /// How far the hand-over of a healthy primary is.
     pub hand_over: Option<HandOver>,
+    /// The primary was told to pause writes, and has not refused.
+    pub is_paused: bool,
     /// How many INFO commands were sent before this step. Their replies do not show its effect.
     pub infos_before: u64,
     /// The name of the replica that takes over.

@@ -39,6 +39,8 @@ pub struct Report {
     pub history: History,
     pub announced: bool,
     pub is_loading: bool,
+    /// A replica that takes writes.
+    pub is_writable: bool,
     /// A full sync is under way.
     pub is_syncing: bool,
     /// The replica keeps its data instead of copying a primary that has restarted empty.
@@ -81,6 +83,7 @@ impl Report {
                 // The first offset after the branch; -1 without one.
                 "second_repl_offset" => branch = value.parse::<u64>().ok().map(|first| first.saturating_sub(1)),
                 "loading" | "async_loading" => report.is_loading |= value == "1",
+                "slave_read_only" => report.is_writable = value == "0",
                 "master_sync_in_progress" => report.is_syncing = value == "1",
                 "master_sync_refused" => report.refuses_sync = value == "empty-primary",
                 "master_failover_state" => report.is_failing_over = value != "no-failover",

@@ -37,8 +37,6 @@ pub(super) const MAX_HAND_OVER_MS: u64 = 10_000;
 const TAKEOVER_MS: u64 = 3000;
 /// After this time as a replica within its group, a primary has been abandoned by the leader of its hand-over.
 pub(super) const ABANDONED_MS: u64 = TAKEOVER_MS + 2000;
-/// How long a primary that cannot pause writes alone (Redis before 6.2) pauses all clients to flush its stream.
-const FULL_PAUSE_MS: u64 = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -59,6 +57,8 @@ pub enum HandOver {
     Aborting,
     /// CLIENT PAUSE was sent.
     Paused,
+    /// CLIENT KILL was sent, because the primary does not pause writes.
+    Cleared,
     /// The primary was told to follow itself.
     Fenced,
     /// The replica has every write, and was told to be a primary.
@@ -173,24 +173,24 @@ impl Sentinel {
             (HandOver::Delegated, Reply::Error(error)) => {
                 info!("The primary of {} does not hand over by itself ({error}): pausing its writes", group.name);
                 let pause_ms = (hand_over_ms(group) + TAKEOVER_MS).to_string();
+                group.failover.is_paused = true;
                 self.take_step(group, HandOver::Paused, "CLIENT", &["PAUSE", &pause_ms, "WRITE"]);
             }
             (HandOver::Paused, Reply::Error(error)) => {
                 info!("The primary of {} does not pause writes ({error}): making it read-only", group.name);
-                // Old versions drop their replicas with the unsent stream when they are fenced. After the pause they
-                // serve the oldest connection first, which is then this one.
-                let (link, client) = (group.primary.link, group.settings.word("CLIENT"));
-                self.ask(link, &[client, "KILL", "TYPE", "normal"], Asked::Nothing);
-                self.ask(link, &[client, "PAUSE", &FULL_PAUSE_MS.to_string()], Asked::Nothing);
-                self.fence(group);
+                group.failover.is_paused = false;
+                // Redis before 6.2 drops its replicas with their unsent stream when it is fenced. The stream drains
+                // while the clients reconnect. Its pause of all clients is no help: it would hold the fence back too.
+                self.take_step(group, HandOver::Cleared, "CLIENT", &["KILL", "TYPE", "normal"]);
             }
+            (HandOver::Cleared, _) => self.fence(group),
             (HandOver::Fenced, Reply::Error(error)) => {
-                group.failover.hand_over = Some(HandOver::Paused);
+                group.failover.hand_over = None;
                 self.call_off(group, error);
             }
             (HandOver::Fenced, Reply::Simple(text)) if text.contains("Already connected") => {
-                // The fence is not this leader's to lift.
-                group.failover.hand_over = None;
+                // The fence and the pause are not this leader's to lift.
+                (group.failover.hand_over, group.failover.is_paused) = (None, false);
                 self.call_off(group, "another Sentinel is handing over");
             }
             (HandOver::Aborting, Reply::Simple(_)) => self.give_up_promotion(group),
@@ -237,8 +237,11 @@ impl Sentinel {
                 None => {}
             },
             HandOver::Fenced | HandOver::Promoting if has_reported && !self.is_fenced(primary) => {
-                group.failover.hand_over = Some(HandOver::Paused);
+                group.failover.hand_over = None;
                 self.call_off(group, "the primary was reconfigured meanwhile");
+            }
+            HandOver::Fenced if has_reported && primary.report.is_writable && !group.failover.is_paused => {
+                self.call_off(group, "the primary does not pause writes, and has replica-read-only no");
             }
             HandOver::Fenced if has_all && !is_hopeless => {
                 self.send_replica_of(&group.settings, replica, None);
@@ -246,8 +249,20 @@ impl Sentinel {
                 self.ask_promoted(group);
             }
             HandOver::Promoting if has_all && has_taken_over => self.promoted(group),
-            HandOver::Fenced | HandOver::Promoting if is_hopeless => self.give_up_promotion(group),
-            HandOver::Fenced | HandOver::Promoting => {}
+            // A fenced primary lets no replica connect again.
+            HandOver::Fenced if are_current && !replica.report.link_up => self.give_up_promotion(group),
+            HandOver::Cleared | HandOver::Fenced | HandOver::Promoting if is_hopeless => self.give_up_promotion(group),
+            HandOver::Cleared | HandOver::Fenced | HandOver::Promoting => {}
+        }
+    }
+
+    /// A hand-over does not rest in tilt mode: it holds writes back, and its safety does not depend on the clock.
+    /// It first waits for the news of the time that was missed.
+    pub(super) fn tend_hand_over_in_tilt(&mut self, group: &mut Group, tilt_since: u64) {
+        if let Some(step) = group.failover.hand_over.filter(|_| group.failover.is_handing_over())
+            && self.clock.is_due(tilt_since + self.periods.publish_ms)
+        {
+            self.tend_hand_over(group, step);
         }
     }
 
@@ -279,8 +294,8 @@ impl Sentinel {
         }
     }
 
-    pub(super) fn end_pause(&mut self, group: &Group) {
-        if matches!(group.failover.hand_over, Some(HandOver::Paused | HandOver::Fenced | HandOver::Promoting)) {
+    pub(super) fn end_pause(&mut self, group: &mut Group) {
+        if std::mem::take(&mut group.failover.is_paused) {
             self.ask(group.primary.link, &[group.settings.word("CLIENT"), "UNPAUSE"], Asked::Nothing);
         }
     }

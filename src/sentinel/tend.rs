@@ -71,8 +71,8 @@ impl Sentinel {
         if !listeners.is_empty() {
             self.say_hello(group, &listeners);
         }
-        if self.tilt_since.is_some() {
-            return;
+        if let Some(since) = self.tilt_since {
+            return self.tend_hand_over_in_tilt(group, since);
         }
         self.tend_restart(group);
         self.find_down(group);

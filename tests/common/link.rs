@@ -226,6 +226,10 @@ fn pump(shared: &Shared, connection: &Connection, direction: Direction) {
             Err(e) if is_pause(e.kind()) => continue,
             Err(_) => return,
         };
+        // The stall may have begun during the read.
+        while shared.stalled.load(Ordering::SeqCst) && !connection.dead.load(Ordering::SeqCst) {
+            thread::sleep(POLL);
+        }
         let left = way.cut_at.load(Ordering::SeqCst).saturating_sub(way.passed.load(Ordering::SeqCst));
         let allowed = (got as u64).min(left) as usize;
         if !write_all(&mut to, &chunk[..allowed], connection) {

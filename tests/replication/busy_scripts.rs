@@ -42,7 +42,13 @@ fn sentinels_replace_a_primary_whose_script_cannot_be_killed() {
         sentinels.set_down_after(DOWN_AFTER_MS);
         sentinels.wait_to_name(&replica);
         assert!(replica.conn().cmd("GET held").is_nil());
-        assert!(is_busy(&primary.conn().cmd("SET other 1")), "the replaced primary takes a write that will be lost");
+        // The leader disconnects the clients of the old primary at about this time.
+        wait_until("a write is answered", || {
+            let mut conn = primary.conn();
+            let Ok(reply) = conn.send(&["SET", "other", "1"]).and_then(|()| conn.read()) else { return false };
+            assert!(is_busy(&reply), "the replaced primary takes a write that will be lost");
+            true
+        });
     });
 }
 

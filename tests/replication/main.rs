@@ -25,5 +25,6 @@ mod own_sentinel;
 mod rules;
 mod sentinel;
 mod sentinel_harm;
+mod sentinel_losses;
 mod stream;
 mod support;

@@ -249,6 +249,38 @@ fn a_primary_that_refuses_failover_is_paused_and_fenced_before_the_promotion() {
     assert_eq!(bench.orders(PRIMARY)[3..], ["SLAVEOF 10.0.0.2 6379", "CLIENT UNPAUSE"]);
 }
 
+/// The primary allows nothing but the fence, and then reports `info`.
+fn fenced(replica_offset: u64, info: &str) -> Bench {
+    let mut bench = Bench::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
+    bench.errors.extend([("FAILOVER", "NOPERM"), ("CLIENT PAUSE", "NOPERM")]);
+    bench.fail_over("");
+    while !bench.orders(PRIMARY).contains(&"SLAVEOF 10.0.0.1 6379") {
+        assert!(bench.answer_one());
+    }
+    bench.infos[0] = replica_of("10.0.0.1", "a", 100) + info;
+    bench.pass(100);
+    bench
+}
+
+#[test]
+fn a_fence_that_does_not_stop_writes_is_lifted() {
+    assert_eq!(fenced(100, "slave_read_only:1\r\n").chosen(), Some(REPLICA));
+    assert_eq!(fenced(100, "slave_read_only:0\r\n").chosen(), Some(PRIMARY));
+}
+
+#[test]
+fn a_fence_is_lifted_also_in_tilt_mode_and_by_reset() {
+    let mut bench = fenced(50, "");
+    bench.now_ms += 3500;
+    bench.pass(2100);
+    assert_eq!((bench.sentinel.tilt_since.is_some(), bench.chosen()), (true, Some(PRIMARY)));
+
+    let mut bench = fenced(50, "");
+    command(&mut bench.sentinel, "SENTINEL RESET group", bench.now_ms, Disk::Works);
+    bench.answer_one();
+    assert_eq!(bench.chosen(), Some(PRIMARY));
+}
+
 #[test]
 fn only_a_forced_failover_promotes_a_replica_that_is_behind() {
     for (option, chosen) in [("", None), ("COORDINATED", None), ("FORCE", Some(REPLICA))] {
