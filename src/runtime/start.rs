@@ -117,11 +117,15 @@ fn check_io_uring() -> Result<(), StartError> {
     if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < (6, 1) {
         return Err(StartError::Kernel { release });
     }
-    let limit_bytes = memory_lock_limit();
-    if limit_bytes < MIN_MEMORY_LOCK_BYTES {
-        return Err(StartError::MemoryLock { limit_bytes });
-    }
+    check_memory_lock()?;
     Ring::new(Size::Full).map(drop).map_err(|error| ring_error("io_uring_setup", error))
+}
+
+fn check_memory_lock() -> Result<(), StartError> {
+    match memory_lock_limit() {
+        limit_bytes @ ..MIN_MEMORY_LOCK_BYTES => Err(StartError::MemoryLock { limit_bytes }),
+        _ => Ok(()),
+    }
 }
 
 fn ring_error(what: &'static str, error: io::Error) -> StartError {
@@ -262,6 +266,10 @@ fn start_with<M: Send + 'static>(
     cpus: &Cpus,
     run: impl Fn(Seat<'_, M>) -> io::Result<()> + Clone + Send + 'static,
 ) -> Result<(Executors, Vec<Links<M>>), StartError> {
+    if kind == DriverKind::IoUring {
+        // The limit may have been lowered since the start.
+        check_memory_lock()?;
+    }
     huge_pages::prepare_for(cpus.shards.len());
     let Extension { links, ends } = members
         .extend(cpus.shards.len())

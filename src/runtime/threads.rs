@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{io, panic};
 
-use glommio::{GlommioError, LocalExecutorBuilder, Placement, ReactorErrorKind};
+use glommio::{GlommioError, LocalExecutorBuilder, Placement};
 use tracing::warn;
 
 use super::io::DriverKind;
@@ -92,9 +92,6 @@ fn run_in_glommio<T>(run: impl FnOnce() -> T) -> Result<T, SpawnError> {
     let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(GLOMMIO_IO_BYTES);
     let executor = builder.ring_depth(GLOMMIO_RING_DEPTH).make().map_err(|error| match error {
         GlommioError::IoError(error) => SpawnError::Executor(error),
-        GlommioError::ReactorError(ReactorErrorKind::MemLockLimit(..)) => {
-            SpawnError::Executor(io::Error::from_raw_os_error(libc::ENOMEM))
-        }
         error => SpawnError::Executor(io::Error::other(error.to_string())),
     })?;
     // Like our rings, glommio's memory is no part of `used_memory`. Most of it is never touched.
@@ -119,6 +116,8 @@ fn try_one_more_thread() -> io::Result<()> {
 }
 
 /// Turns a panic of a thread that is still starting into its reported error. Other panics go to the previous hook.
+///
+/// The parked thread holds the lock of the hook for reading, so no hook may be set after this one.
 fn park_on_panic_at_start() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -149,10 +148,20 @@ pub fn bind_to(cpus: &[usize]) {
 
 #[cfg(test)]
 mod tests {
+    use std::{env, process};
+
     use super::*;
 
+    /// Runs in a process of its own, as the parked thread would keep the test harness from replacing the hook.
     #[test]
     fn a_panic_during_the_start_is_reported_and_does_not_unwind() {
+        const IN_CHILD: &str = "BASALT_TEST_IN_CHILD";
+        const PASSED: i32 = 42;
+        if env::var_os(IN_CHILD).is_none() {
+            let mut child = process::Command::new(env::current_exe().expect("this program"));
+            let output = child.arg("a_panic_during_the_start").env(IN_CHILD, "1").output().expect("it runs");
+            return assert_eq!(output.status.code(), Some(PASSED), "{output:?}");
+        }
         park_on_panic_at_start();
         let (report, outcome) = mpsc::channel();
         let starting = thread::spawn(move || {
@@ -163,5 +172,6 @@ mod tests {
         assert!(format!("{error:?}").contains("failed to spawn thread"), "{error:?}");
         assert!(!starting.is_finished());
         assert!(thread::spawn(|| panic!("after the start")).join().is_err());
+        process::exit(PASSED);
     }
 }
