@@ -17,7 +17,7 @@ use crate::types::numbers::parse_i64;
 
 impl Cluster {
     pub fn command(&mut self, request: &Request<'_>, now_ms: u64, out: &mut Writer<'_>) -> Outcome {
-        self.clock.now_ms = now_ms;
+        self.advance_clock(now_ms);
         let Request { args, viewer, .. } = request;
         match (request.name, args.len()) {
             ("info", 2) => out.verbatim(&self.info_text()),
@@ -164,7 +164,7 @@ impl Cluster {
             self.promote(epoch);
         } else if is_forced {
             info!("Forced failover user request accepted.");
-            self.begin_manual_failover(Manual::Ready);
+            self.begin_manual_failover(Manual::Forced);
         } else if primary.has_failed() || self.bus.established(primary.outgoing).is_none() {
             return Err(Error::text("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE"));
         } else {

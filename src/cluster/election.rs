@@ -80,6 +80,8 @@ impl Cluster {
         self.has_chosen_primary |= self.is_primary_empty() && !has_slots;
         let is_empty = self.is_primary_empty();
         self.election = match election {
+            // A full sync has flushed the data with which this replica began to ask.
+            Some(Election::Asking(_)) if self.replication.is_loading && !self.handover.is_ready() => None,
             Some(Election::Asking(attempt)) if self.handover.is_ready() || node.has_failed() || is_empty => {
                 self.count_votes(attempt)
             }

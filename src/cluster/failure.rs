@@ -123,6 +123,13 @@ impl Cluster {
         self.changed();
     }
 
+    /// Lets a primary learn whether it has been replaced before it serves again.
+    pub(super) fn stop_serving_for(&mut self, delay_ms: u64) {
+        self.state.serves_from_ms = self.state.serves_from_ms.max(self.now() + delay_ms);
+        self.has_topology_changed |= std::mem::take(&mut self.state.is_ok);
+        self.clock.is_due(self.state.serves_from_ms);
+    }
+
     pub(super) fn update_state(&mut self) {
         if !self.state.is_current {
             self.assess();

@@ -41,7 +41,11 @@ pub enum Manual {
     CatchingUp {
         offset: u64,
     },
-    Ready,
+    Ready {
+        offset: u64,
+    },
+    /// CLUSTER FAILOVER FORCE.
+    Forced,
 }
 
 #[derive(Clone, Copy)]
@@ -68,7 +72,7 @@ impl Handover {
 
     /// Whether this replica is to ask for votes although its primary has not failed.
     pub fn is_ready(&self) -> bool {
-        matches!(self.manual, Some((Manual::Ready, _)))
+        matches!(self.manual, Some((Manual::Ready { .. } | Manual::Forced, _)))
     }
 
     /// Whether this primary has reported itself failed, and waits for a replica to take over.
@@ -171,14 +175,31 @@ impl Cluster {
         let Some((step, until_ms)) = self.handover.manual else { return };
         if self.clock.is_due(until_ms) {
             warn!("Manual failover timed out.");
-            self.end_handover();
-        } else if matches!(step, Manual::CatchingUp { offset } if self.replication.offset >= offset)
-            && self.replication.primary_heard_ms.is_some()
-            && !self.replication.is_link_down
-            && !self.replication.is_loading
+            return self.end_handover();
+        }
+        let state = self.replication;
+        let has_reached = |offset| state.offset >= offset && state.primary_heard_ms.is_some() && !state.is_loading;
+        let next = match step {
+            Manual::CatchingUp { offset } if has_reached(offset) && !state.is_link_down => {
+                info!("All primary replication stream processed, manual failover can start.");
+                Manual::Ready { offset }
+            }
+            Manual::Ready { offset } if !has_reached(offset) => {
+                warn!("A full synchronization has begun: the manual failover waits for its end.");
+                Manual::CatchingUp { offset }
+            }
+            _ => return,
+        };
+        self.handover.manual = Some((next, until_ms));
+    }
+
+    /// A primary that has restarted has forgotten its pause, so the offset that it named is no longer final.
+    pub(super) fn on_restart(&mut self, node: Key) {
+        if self.myself().primary() == Some(node)
+            && matches!(self.handover.manual, Some((Manual::CatchingUp { .. } | Manual::Ready { .. }, _)))
         {
-            info!("All primary replication stream processed, manual failover can start.");
-            self.handover.manual = Some((Manual::Ready, until_ms));
+            warn!("Manual failover aborted: my primary has restarted.");
+            self.end_handover();
         }
     }
 

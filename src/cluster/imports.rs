@@ -40,10 +40,12 @@ impl Cluster {
         std::mem::take(&mut self.interruptions).into_iter()
     }
 
-    /// Whether a silent primary could still honour a grant that this node gave before it restarted.
+    /// Whether a silent node could still act on what this one granted before it restarted: a primary on the hand-over of a
+    /// migration, or its own replica on a manual failover.
     pub(super) fn may_have_granted(&mut self) -> bool {
         let is_silent = |(key, node): (Key, &Node)| {
-            key != MYSELF && node.is_primary() && node.pong_received_ms == 0 && !node.has_failed()
+            let may_act = node.is_primary() || node.primary() == Some(MYSELF);
+            key != MYSELF && may_act && node.pong_received_ms == 0 && !node.has_failed()
         };
         let expires_ms = self.clock.started_ms + Timeouts::of(&self.config).grant_ms();
         self.now() < expires_ms && self.table.members().any(is_silent) && !self.clock.is_due(expires_ms)

@@ -5,7 +5,7 @@
 //! Guarantees
 //! - an election has at most one winner for each epoch: a voter votes once in an epoch, and the vote is on disk before it is sent
 //! - of two claims to a slot the one with the greater configuration epoch wins, on every node
-//! - a primary stops serving when it has not heard from a majority of the voters for the node timeout (after a stall of its own, within half of that)
+//! - a primary stops serving when it has not heard from a majority of the voters for the node timeout (after a stall of its own, at once)
 //! - a planned failover and the hand-over of a slot migration never overlap on one node
 //! - every step follows from the event that allows it, not from a periodic check
 //! - between Basalt nodes, the cost of a heartbeat that changes nothing does not depend on the number of nodes or slots
@@ -173,7 +173,7 @@ impl Cluster {
     }
 
     pub fn configure(&mut self, config: &Config, now_ms: u64) {
-        self.clock.now_ms = now_ms;
+        self.advance_clock(now_ms);
         let announced_or = |announced, port| if announced != 0 { announced } else { port };
         let plain = announced_or(config.cluster_announce_port, config.port);
         let tls = announced_or(config.cluster_announce_tls_port, config.tls_port);
@@ -206,7 +206,7 @@ impl Cluster {
     }
 
     pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
-        self.clock.now_ms = now_ms;
+        self.advance_clock(now_ms);
         match event {
             Event::Woken => self.woken(),
             Event::Connected { link, own_ip, peer_ip } => self.connected(link, own_ip, peer_ip),
@@ -229,7 +229,13 @@ impl Cluster {
                     self.changed_in_memory();
                 }
             }
-            Event::Loaded(slots) => self.reconcile_with_data(slots),
+            Event::Loaded(slots) => {
+                // The bus begins only now, however long the load has taken.
+                if self.state.serves_from_ms != 0 {
+                    self.stop_serving_for(START_DELAY_MS);
+                }
+                self.reconcile_with_data(slots);
+            }
             Event::ClaimSlots(slots) => self.claim_import(slots),
             Event::Exporting(slots) => self.forget_imports(slots),
             Event::Drained => self.drained(),
@@ -237,6 +243,17 @@ impl Cluster {
             Event::Stay => self.stay(),
         }
         self.settle();
+    }
+
+    /// A primary that has been suspended for about the node timeout may have been replaced, like one that has restarted.
+    fn advance_clock(&mut self, now_ms: u64) {
+        let late_ms = now_ms.saturating_sub(self.wakes_at().max(self.now()));
+        self.clock.now_ms = now_ms;
+        let has_heir = || self.table.members().any(|(key, node)| key != MYSELF && node.shard == self.myself().shard);
+        if late_ms > self.node_timeout() / 4 * 3 && self.myself().is_voter() && has_heir() {
+            info!("This node did not run for {late_ms} ms: checking whether it has been replaced");
+            self.stop_serving_for(START_DELAY_MS.min(self.node_timeout()));
+        }
     }
 
     fn woken(&mut self) {
@@ -290,7 +307,8 @@ impl Cluster {
     }
 
     /// Whether this node is to copy its primary even if that is empty: it has changed its role or its primary, or a
-    /// command has named the primary again. A new address of the same primary does not count.
+    /// command has named the primary again. A new address of the same primary does not count, nor does a manual
+    /// failover in which this node steps down.
     pub fn has_chosen_primary(&self) -> bool {
         self.has_chosen_primary
     }

@@ -356,7 +356,10 @@ impl Cluster {
 
     pub(super) fn change_role(&mut self, role: Role) {
         self.knows_imports = false;
-        self.has_chosen_primary |= self.myself().role != role;
+        // The successor in a manual failover had all of this node's data. If it is empty now, it has lost them.
+        let is_hand_over = self.handover.paused_offset().is_some()
+            && matches!(role, Role::Replica(Some(key)) if self.is_in_my_shard(key));
+        self.has_chosen_primary |= self.myself().role != role && !is_hand_over;
         self.table.set_role(MYSELF, role);
         self.election = None;
         self.end_handover();

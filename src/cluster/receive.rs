@@ -146,6 +146,7 @@ impl Cluster {
         }
         if node.mark.zip(header.mark).is_some_and(|(known, mark)| known.incarnation != mark.incarnation) {
             self.interruptions.insert(Interruption::Restart(node.id.to_string()));
+            self.on_restart(sender);
         }
     }
 

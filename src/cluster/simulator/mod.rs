@@ -1,8 +1,10 @@
 //! Seeded simulations of whole clusters, with the machine and the bytes of production. After every event `world.rs` checks that no slot has two owners in one
 //! epoch; after the faults of a history, all nodes must come to agree. `../README.md` says how to run more and larger ones.
 
+mod deployment;
 mod empty_restarts;
 mod fuzz;
+mod operations;
 mod redis_model;
 mod scenarios;
 mod world;

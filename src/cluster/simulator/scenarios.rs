@@ -127,6 +127,49 @@ fn a_primary_leaves_when_its_replica_has_everything() {
 }
 
 #[test]
+fn a_primary_with_files_hands_over_only_to_a_replica_with_files() {
+    let mut world = cluster(1, 9, 3);
+    let mut volatile = world.config.clone();
+    volatile.save.0.clear();
+    let turn_off_saving = |world: &mut World, host: usize| {
+        let machine = world.hosts[host].machine.as_mut().unwrap();
+        machine.configure(&volatile, machine.now());
+        world.tell(host, Event::Woken);
+        world.run(10);
+    };
+    turn_off_saving(&mut world, 6);
+    assert!(world.machine(0).has_durable_successor());
+    world.tell(0, Event::Leave);
+    world.run_until(1, |world| serves(world, 3));
+
+    turn_off_saving(&mut world, 0);
+    assert!(!world.machine(3).has_durable_successor());
+    turn_off_saving(&mut world, 3);
+    assert!(world.machine(3).has_durable_successor());
+}
+
+#[test]
+fn a_primary_that_was_replaced_during_a_stall_or_its_load_does_not_serve() {
+    for is_loading in [false, true] {
+        let mut world = cluster(1, 6, 3);
+        if is_loading {
+            // Without replicas in its file it does not take the load for a stall.
+            let replica = world.id(3).to_string();
+            world.kill(0);
+            let lines = world.hosts[0].disk.as_ref().unwrap().lines().filter(|line| !line.starts_with(&replica));
+            world.hosts[0].disk = Some(lines.map(|line| format!("{line}\n")).collect());
+            world.start(0);
+        }
+        world.rearrange(|index, host| (host.is_stalled, host.side) = (index == 0, usize::from(index == 0)));
+        world.run(3 * TIMEOUT_MS);
+        assert!(serves(&world, 3));
+        let no_slots = Default::default();
+        world.tell(0, if is_loading { Event::Loaded(&no_slots) } else { Event::Woken });
+        assert!(!serves(&world, 0), "loading: {is_loading}");
+    }
+}
+
+#[test]
 fn a_promotion_that_was_not_saved_is_recovered() {
     let mut world = cluster(1, 6, 3);
     let before = world.hosts[3].disk.clone();

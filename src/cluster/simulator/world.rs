@@ -31,6 +31,8 @@ pub struct Host {
     pub offset: u64,
     /// As a replica: its primary has restarted without data, and it has not been told to copy one since.
     pub refuses_primary: bool,
+    /// The machine has chosen a primary, which is copied even if it is empty.
+    pub has_chosen_primary: bool,
     pub are_writes_paused: bool,
     pub may_leave: bool,
     /// The slots whose keys the machine has ordered removed.
@@ -41,7 +43,9 @@ pub struct Host {
     /// Counts crashes. What was on its way to an earlier process is not delivered.
     life: u32,
     wake_ms: u64,
-    is_saving: bool,
+    pub is_saving: bool,
+    /// Actions that wait for the disk.
+    delayed: Vec<Action>,
     links: HashMap<LinkId, Option<Peer>>,
 }
 
@@ -81,6 +85,10 @@ pub struct World {
     pub writes_files: bool,
     /// The caller runs slot migrations, and so reports [`Event::Drained`].
     pub has_migrations: bool,
+    /// As in the driver, other nodes hear of a change only when it is saved. Off, the disk is slower than the driver waits.
+    pub holds_bus: bool,
+    /// The nodes that [`World::populate`] has made.
+    pub ids: Vec<NodeId>,
     /// How many slots [`World::populate`] assigns. Histories with few are quicker.
     pub slots: u16,
     pub now_ms: u64,
@@ -117,6 +125,8 @@ impl World {
             max_save_ms: 5,
             writes_files: true,
             has_migrations: false,
+            holds_bus: false,
+            ids: Vec::new(),
             slots: SLOTS,
             now_ms: 0,
             dice: Dice::new(seed),
@@ -150,6 +160,7 @@ impl World {
             };
             lines.push((format!("{id} {}:6379@16379 ", self.hosts[host].ip()), role));
         }
+        self.ids = ids;
         // A million greetings at the same moment would not fit in memory.
         self.max_connect_ms = nodes;
         for host in 0..nodes {
@@ -188,7 +199,8 @@ impl World {
         host.machine = Some(
             Cluster::new(&self.config, host.disk.as_deref(), self.dice.roll(), host.clock_ms(self.now_ms)).unwrap(),
         );
-        (host.wake_ms, host.is_saving, host.are_writes_paused) = (u64::MAX, false, false);
+        (host.wake_ms, host.is_saving, host.are_writes_paused, host.may_leave) = (u64::MAX, false, false, false);
+        (host.delayed, host.dropped, host.has_chosen_primary) = Default::default();
         self.set_offset(index, self.hosts[index].offset);
     }
 
@@ -271,13 +283,17 @@ impl World {
         let start_ms = self.now_ms;
         while !condition(self) {
             if self.now_ms > start_ms + 20 * self.config.cluster_node_timeout {
-                let tables: Vec<String> =
-                    self.running().take(12).map(|machine| format!("{:.3000}", machine.nodes_conf())).collect();
-                panic!("the condition is never met:\n{}", tables.join("\n"));
+                panic!("the condition is never met:\n{}", self.tables());
             }
             self.run(step_ms);
         }
         self.now_ms - start_ms
+    }
+
+    /// For the message of a failed check.
+    pub fn tables(&self) -> String {
+        let tables = self.running().take(12).map(|machine| format!("{:.3000}\n", machine.nodes_conf()));
+        format!("at {} ms\n{}", self.now_ms, tables.collect::<String>())
     }
 
     /// Runs until the cluster is up everywhere, and every node sees every running node as that sees itself.
@@ -414,13 +430,22 @@ impl World {
             let delay_ms = 1 + self.dice.below(self.max_save_ms) as u64;
             self.post(delay_ms, index, index, What::Saved(text));
         }
-        if has_changed {
+        // A migration takes its epoch without a vote.
+        if has_changed && !self.has_migrations {
             self.check_claim(index);
         }
-        actions.into_iter().for_each(|action| self.act(index, action));
-        if self.hosts[index].machine.as_mut().is_some_and(Cluster::take_chosen_primary)
-            && std::mem::take(&mut self.hosts[index].refuses_primary)
-        {
+        let host = &mut self.hosts[index];
+        host.delayed.extend(actions);
+        let is_held = self.holds_bus && host.is_saving;
+        let is_due = |action: &mut Action| match action {
+            Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } | Action::MayLeave => !is_held,
+            Action::PauseWrites | Action::ResumeWrites | Action::DropSlots(_) | Action::Deliver(_) => true,
+        };
+        let due: Vec<Action> = host.delayed.extract_if(.., is_due).collect();
+        due.into_iter().for_each(|action| self.act(index, action));
+        let has_chosen = self.hosts[index].machine.as_mut().is_some_and(Cluster::take_chosen_primary);
+        self.hosts[index].has_chosen_primary |= has_chosen;
+        if has_chosen && std::mem::take(&mut self.hosts[index].refuses_primary) {
             self.set_offset(index, self.hosts[index].offset);
         }
         if !self.has_migrations && self.hosts[index].machine.as_ref().is_some_and(|it| it.wanted_drain().is_some()) {

@@ -1,0 +1,503 @@
+//! A [`World`] with data: clients that write without pause, replication, disks, and one atomic slot migration.
+//!
+//! The cluster machines and the migration's [`Job`]s are those of production. The rest is a model of their driver: a
+//! node's data are a log, of which a prefix is on disk and a prefix on its replica.
+//!
+//! Checked in every tick: no slot has two nodes that take writes.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::world::World;
+use crate::cluster::migration::{Direction, Input, Job, Phase, Step, Timeouts, Word};
+use crate::cluster::{Event, ReplicationState};
+use crate::slots::{SlotSet, Topology};
+
+pub const NODE_TIMEOUT_MS: u64 = 4000;
+pub const SHARDS: usize = 3;
+/// Two for each shard.
+const SLOTS: u16 = 6;
+/// It moves from the first shard to the second.
+const MOVED_SLOT: u16 = 0;
+
+const JOB_TICK_MS: u64 = 100;
+const SYNC_INTERVAL_MS: u64 = 1000;
+const FULL_SYNC_MS: u64 = 30;
+const REMOVAL_MS: u64 = 15;
+const SHUTDOWN_TIMEOUT_MS: u64 = 1000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Entry {
+    /// Unique, so two logs that have an entry in common agree up to it.
+    id: u64,
+    slot: u16,
+    /// `None` removes all keys of the slot.
+    key: Option<u64>,
+}
+
+pub struct Write {
+    pub slot: u16,
+    pub key: u64,
+    /// It has been on its primary's disk and on the replica, so one crash cannot lose it.
+    pub is_confirmed: bool,
+}
+
+enum Message {
+    Establish,
+    Accepted,
+    Word(Word),
+    Keys(BTreeSet<u64>),
+    Closed,
+}
+
+/// One side of the migration.
+struct Side {
+    job: Job,
+    peer: usize,
+    /// The phase whose step is under way, and the earliest time for its end.
+    awaited: Option<(Phase, u64)>,
+    ticked_ms: u64,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+struct Node {
+    log: Vec<Entry>,
+    synced: usize,
+    synced_ms: u64,
+    /// Own writes that are not confirmed: the length of the log with each, and its index in `writes`.
+    unconfirmed: VecDeque<(usize, usize)>,
+    /// The end of the full sync for which it has flushed its data.
+    loads_until_ms: Option<u64>,
+    /// It has restarted without data, and has copied none since.
+    is_blank: bool,
+    reported: Option<ReplicationState>,
+    /// What its cores go by, and the machine's incarnation, revision and health at that time.
+    topology: Topology,
+    version: Option<(u32, u32, bool)>,
+    removals: Vec<(u16, u64)>,
+    side: Option<Side>,
+    inbox: VecDeque<(u64, Message)>,
+    is_stopping: bool,
+    exits_ms: Option<u64>,
+}
+
+pub struct Deployment {
+    pub world: World,
+    pub writes: Vec<Write>,
+    nodes: Vec<Node>,
+    last_id: u64,
+}
+
+impl Deployment {
+    /// Host `n` is in shard `n % SHARDS`, and the first hosts are the primaries.
+    pub fn new(seed: u64, hosts: usize) -> Deployment {
+        let mut world = World::new(seed, NODE_TIMEOUT_MS);
+        (world.slots, world.has_migrations, world.holds_bus) = (SLOTS, true, true);
+        world.config.cluster_require_full_coverage = false;
+        world.populate(hosts, SHARDS);
+        let nodes = (0..hosts).map(|_| Node::default()).collect();
+        let mut deployment = Deployment { world, writes: Vec::new(), nodes, last_id: 0 };
+        (0..10).for_each(|_| deployment.tick(SYNC_INTERVAL_MS / 4));
+        deployment
+    }
+
+    // What operators and faults do
+
+    pub fn migrate(&mut self) {
+        self.world.tell(0, Event::Exporting(&moved_slots()));
+        self.begin_job(0, 1, Direction::Export);
+        self.send(0, Message::Establish);
+    }
+
+    /// SIGTERM. The host stays down once it has ended.
+    pub fn stop(&mut self, host: usize) {
+        self.nodes[host].is_stopping = self.is_running(host);
+        self.world.tell(host, Event::Leave);
+    }
+
+    /// A loss of power, or with `keeps_data` false the death of a node that saves nothing but `nodes.conf`.
+    pub fn crash(&mut self, host: usize, keeps_data: bool) {
+        if self.nodes[host].side.is_some() {
+            self.send(host, Message::Closed);
+        }
+        self.world.kill(host);
+        let Node { mut log, synced, .. } = std::mem::take(&mut self.nodes[host]);
+        log.truncate(if keeps_data { synced } else { 0 });
+        self.nodes[host] = Node { synced: log.len(), is_blank: log.is_empty(), log, ..Node::default() };
+    }
+
+    pub fn start(&mut self, host: usize) {
+        self.nodes[host].inbox.clear();
+        self.world.hosts[host].offset = self.nodes[host].log.len() as u64;
+        self.world.start(host);
+        let with_keys: SlotSet = (0..SLOTS).filter(|slot| !self.keys(host, *slot).is_empty()).collect();
+        self.world.tell(host, Event::Loaded(&with_keys));
+    }
+
+    /// A replica flushes its data for a full sync.
+    pub fn begin_load(&mut self, host: usize, duration_ms: u64) {
+        if self.primary_of(host).is_some() {
+            let node = &mut self.nodes[host];
+            (node.log, node.synced, node.loads_until_ms) = (Vec::new(), 0, Some(self.world.now_ms + duration_ms));
+            node.unconfirmed.clear();
+            self.report(host, false);
+        }
+    }
+
+    // What tests look at
+
+    pub fn is_running(&self, host: usize) -> bool {
+        self.world.hosts[host].machine.is_some()
+    }
+
+    /// Changes with each step of a failover, a shutdown or the migration.
+    pub fn progress(&self) -> Vec<impl PartialEq + use<>> {
+        let of = |(host, node): (usize, &Node)| {
+            let host = &self.world.hosts[host];
+            let phase = node.side.as_ref().map(|side| std::mem::discriminant(&side.job.phase()));
+            let machine = host.machine.as_ref().map(|it| (it.is_failing_over(), it.election.is_some()));
+            (phase, machine, host.are_writes_paused, node.topology.primary, node.topology.owner(MOVED_SLOT))
+        };
+        self.nodes.iter().enumerate().map(of).collect()
+    }
+
+    /// Whether all operations have ended, every slot is served, and the replicas follow their primaries.
+    pub fn is_at_rest(&self) -> bool {
+        let is_idle = |(host, node): (usize, &Node)| {
+            self.world.hosts[host]
+                .machine
+                .as_ref()
+                .is_some_and(|machine| !machine.is_failing_over() && machine.election.is_none())
+                && node.side.as_ref().is_none_or(|side| side.job.has_ended())
+                && (node.removals.is_empty() && !node.is_stopping)
+                && self.primary_of(host).is_none_or(|primary| self.follows(host, primary))
+        };
+        self.nodes.iter().enumerate().all(is_idle)
+            && (0..SLOTS).all(|slot| self.writer_of(slot).is_some())
+            && self.world.hosts.iter().all(|host| self.world.is_known(host))
+    }
+
+    pub fn has_migrated(&self) -> bool {
+        self.writer_of(MOVED_SLOT).is_some_and(|host| host % SHARDS == 1)
+    }
+
+    /// At rest: the owners have the writes that must survive, and no other primary has keys of their slots.
+    pub fn check_keys(&self, must_survive: impl Fn(&Write) -> bool) {
+        for slot in 0..SLOTS {
+            let owner = self.writer_of(slot).expect("an owner");
+            let keys = self.keys(owner, slot);
+            let wanted = self.writes.iter().filter(|write| write.slot == slot && must_survive(write));
+            assert_eq!(wanted.filter(|write| !keys.contains(&write.key)).count(), 0, "writes to slot {slot} are lost");
+            for host in (0..self.nodes.len()).filter(|host| *host != owner && self.primary_of(*host).is_none()) {
+                assert!(self.keys(host, slot).is_empty(), "host {host} keeps keys of slot {slot}");
+            }
+        }
+    }
+
+    // Time
+
+    pub fn tick(&mut self, duration_ms: u64) {
+        self.world.run(duration_ms);
+        for host in 0..self.nodes.len() {
+            if self.is_awake(host) {
+                self.follow_topology(host);
+                self.drive_job(host);
+                self.drain(host);
+                self.remove_keys(host);
+                self.replicate(host);
+                self.confirm(host);
+                self.exit_if_due(host);
+            }
+        }
+        for slot in 0..SLOTS {
+            let Some(host) = self.writer_of(slot) else { continue };
+            let key = self.last_id;
+            self.append(host, slot, Some(key));
+            let node = &mut self.nodes[host];
+            node.unconfirmed.push_back((node.log.len(), self.writes.len()));
+            self.writes.push(Write { slot, key, is_confirmed: false });
+        }
+    }
+
+    fn is_awake(&self, host: usize) -> bool {
+        self.is_running(host) && !self.world.hosts[host].is_stalled
+    }
+
+    fn is_paused(&self, host: usize) -> bool {
+        let node = &self.nodes[host];
+        self.world.hosts[host].are_writes_paused
+            || node.exits_ms.is_some()
+            || node.side.as_ref().is_some_and(|side| side.job.pauses_writes())
+    }
+
+    fn writer_of(&self, slot: u16) -> Option<usize> {
+        let mut writers = (0..self.nodes.len()).filter(|host| {
+            let topology = &self.nodes[*host].topology;
+            topology.owner(slot) == Some(Topology::MYSELF)
+                && !topology.is_down
+                && self.is_awake(*host)
+                && !self.is_paused(*host)
+        });
+        let (first, second) = (writers.next(), writers.next());
+        assert_eq!(second, None, "host {first:?} and another take writes to slot {slot} {}", self.world.tables());
+        first
+    }
+
+    fn follow_topology(&mut self, host: usize) {
+        let (machine, node) = (self.world.machine(host), &mut self.nodes[host]);
+        let version = Some((machine.incarnation, machine.revision, machine.state.is_ok));
+        let is_claiming = node.side.as_ref().is_some_and(|side| side.job.phase() == Phase::Claiming);
+        if version == node.version || (is_claiming && self.world.hosts[host].is_saving) {
+            return;
+        }
+        (node.topology, node.version) = (machine.topology(), version);
+        if let Some(side) = &mut node.side {
+            side.job.handle(Input::Topology(&node.topology), self.world.now_ms);
+        }
+    }
+
+    fn exit_if_due(&mut self, host: usize) {
+        if !self.nodes[host].is_stopping || !self.world.hosts[host].may_leave {
+            return;
+        }
+        let exits_ms = *self.nodes[host].exits_ms.get_or_insert(self.world.now_ms + SHUTDOWN_TIMEOUT_MS);
+        if self.replicas_have(host, self.nodes[host].log.len()) || exits_ms <= self.world.now_ms {
+            self.nodes[host].synced = self.nodes[host].log.len();
+            self.crash(host, true);
+        }
+    }
+
+    // Data
+
+    fn keys(&self, host: usize, slot: u16) -> BTreeSet<u64> {
+        self.nodes[host].log.iter().rev().filter(|entry| entry.slot == slot).map_while(|entry| entry.key).collect()
+    }
+
+    fn append(&mut self, host: usize, slot: u16, key: Option<u64>) {
+        self.nodes[host].log.push(Entry { id: self.last_id, slot, key });
+        self.last_id += 1;
+        self.world.hosts[host].offset = self.nodes[host].log.len() as u64;
+    }
+
+    /// The removal rests while writes are paused, and is forgotten by a node that becomes a replica.
+    fn remove_keys(&mut self, host: usize) {
+        let (now_ms, dropped) = (self.world.now_ms, std::mem::take(&mut self.world.hosts[host].dropped));
+        let mut removals = std::mem::take(&mut self.nodes[host].removals);
+        removals.extend(dropped.iter().flat_map(SlotSet::iter).map(|slot| (slot, now_ms + REMOVAL_MS)));
+        if self.primary_of(host).is_some() {
+            return;
+        }
+        let is_paused = self.is_paused(host);
+        for (slot, due_ms) in removals {
+            let has_returned = self.nodes[host].topology.owner(slot) == Some(Topology::MYSELF);
+            if !is_paused && (due_ms <= now_ms || has_returned) {
+                self.append(host, slot, None);
+            } else {
+                self.nodes[host].removals.push((slot, due_ms));
+            }
+        }
+    }
+
+    // Replication
+
+    fn primary_of(&self, host: usize) -> Option<usize> {
+        let machine = self.world.hosts[host].machine.as_ref()?;
+        let ip = &machine.table[machine.myself().primary()?].address.ip;
+        // Hosts keep their addresses, which end in their number plus one.
+        Some(ip.rsplit_once('.')?.1.parse::<usize>().ok()? - 1)
+    }
+
+    /// Whether the replica's log is the beginning of the primary's.
+    fn follows(&self, host: usize, primary: usize) -> bool {
+        let node = &self.nodes[host];
+        node.loads_until_ms.is_none()
+            && node.log.last().is_none_or(|last| self.nodes[primary].log.get(node.log.len() - 1) == Some(last))
+    }
+
+    /// Whether all online replicas have the log up to that length.
+    fn replicas_have(&self, primary: usize, length: usize) -> bool {
+        let online = (0..self.nodes.len()).filter(|host| self.primary_of(*host) == Some(primary));
+        online.filter(|host| self.follows(*host, primary)).all(|host| self.nodes[host].log.len() >= length)
+    }
+
+    fn replicate(&mut self, host: usize) {
+        let Some(primary) = self.primary_of(host).filter(|primary| self.is_awake(*primary)) else {
+            return self.report(host, false);
+        };
+        let is_loaded = self.nodes[host].loads_until_ms.map(|until_ms| until_ms <= self.world.now_ms);
+        let copies = match is_loaded {
+            Some(is_loaded) => is_loaded,
+            // The replica lags by a random number of ticks.
+            None if self.follows(host, primary) => self.world.dice.below(2) == 0,
+            None if self.nodes[primary].is_blank && !self.world.hosts[host].has_chosen_primary => {
+                return self.report(host, true);
+            }
+            None => return self.begin_load(host, FULL_SYNC_MS),
+        };
+        if copies {
+            let rest = self.nodes[primary].log[self.nodes[host].log.len()..].to_vec();
+            let node = &mut self.nodes[host];
+            node.log.extend(rest);
+            node.loads_until_ms = None;
+            node.is_blank &= node.log.is_empty();
+            self.world.hosts[host].has_chosen_primary = false;
+        }
+        self.report(host, false);
+    }
+
+    fn report(&mut self, host: usize, is_primary_empty: bool) {
+        let is_streaming = |primary| self.is_running(primary) && self.follows(host, primary);
+        let is_link_down = !self.primary_of(host).is_some_and(is_streaming);
+        let node = &mut self.nodes[host];
+        let offset = node.log.len() as u64;
+        let is_loading = node.loads_until_ms.is_some();
+        let state = ReplicationState { offset, primary_heard_ms: Some(0), is_loading, is_link_down, is_primary_empty };
+        self.world.hosts[host].offset = offset;
+        if node.reported.replace(state) != Some(state) {
+            self.world.tell(host, Event::Replication(state));
+        }
+    }
+
+    fn confirm(&mut self, host: usize) {
+        if self.nodes[host].synced_ms + SYNC_INTERVAL_MS <= self.world.now_ms {
+            (self.nodes[host].synced, self.nodes[host].synced_ms) = (self.nodes[host].log.len(), self.world.now_ms);
+        }
+        let copy = Some((host + SHARDS) % (2 * SHARDS)).filter(|other| *other < self.nodes.len());
+        let copied =
+            copy.map_or(usize::MAX, |other| usize::from(self.follows(other, host)) * self.nodes[other].log.len());
+        let node = &mut self.nodes[host];
+        while let Some(&(length, index)) = node.unconfirmed.front()
+            && length <= node.synced.min(copied)
+        {
+            node.unconfirmed.pop_front();
+            self.writes[index].is_confirmed = true;
+        }
+    }
+
+    // The migration
+
+    fn begin_job(&mut self, host: usize, peer: usize, direction: Direction) {
+        let ids = [0, 1].map(|host| self.world.ids[host].to_string());
+        let (timeouts, now_ms) = (Timeouts::of(&self.world.config), self.world.now_ms);
+        let mut job = Job::new(direction, "job".into(), moved_slots(), [&ids[0], &ids[1]], timeouts, now_ms);
+        job.handle(Input::Topology(&self.nodes[host].topology), now_ms);
+        self.nodes[host].side = Some(Side { job, peer, awaited: None, ticked_ms: now_ms, is_closed: false });
+    }
+
+    fn side(&mut self, host: usize) -> &mut Side {
+        self.nodes[host].side.as_mut().expect("a job")
+    }
+
+    fn handle(&mut self, host: usize, input: Input<'_>) {
+        if let Some(side) = &mut self.nodes[host].side {
+            side.job.handle(input, self.world.now_ms);
+        }
+    }
+
+    fn send(&mut self, from: usize, message: Message) {
+        let (to, arrives_ms) = (self.side(from).peer, self.world.now_ms + 1);
+        if self.is_running(to) {
+            self.nodes[to].inbox.push_back((arrives_ms, message));
+        } else {
+            self.nodes[from].inbox.push_back((arrives_ms, Message::Closed));
+        }
+    }
+
+    fn drive_job(&mut self, host: usize) {
+        let machine = self.world.hosts[host].machine.as_mut().expect("the host runs");
+        let (interruptions, is_failing_over) = (machine.take_interruptions(), machine.is_failing_over());
+        interruptions.for_each(|interruption| self.handle(host, Input::Interrupted(&interruption)));
+        if is_failing_over || self.nodes[host].is_stopping {
+            self.handle(host, Input::SteppingDown);
+        }
+        // One message per tick, so that a fault can come between any two.
+        if self.nodes[host].inbox.front().is_some_and(|(arrives_ms, _)| *arrives_ms <= self.world.now_ms)
+            && let Some((_, message)) = self.nodes[host].inbox.pop_front()
+        {
+            self.receive(host, message);
+        } else if self.nodes[host].side.is_some() {
+            self.finish_work(host);
+        }
+        if self.nodes[host].side.is_none() {
+            return;
+        }
+        let (now_ms, cluster_is_down) = (self.world.now_ms, self.nodes[host].topology.is_down);
+        if self.side(host).ticked_ms + JOB_TICK_MS <= now_ms {
+            self.side(host).ticked_ms = now_ms;
+            self.handle(host, Input::Tick { cluster_is_down });
+        }
+        while let Some(step) = self.side(host).job.steps.pop_front() {
+            self.take_step(host, step);
+        }
+        if !self.side(host).job.needs_link() && !std::mem::replace(&mut self.side(host).is_closed, true) {
+            self.send(host, Message::Closed);
+        }
+    }
+
+    fn receive(&mut self, host: usize, message: Message) {
+        match message {
+            Message::Establish => {
+                self.begin_job(host, 0, Direction::Import);
+                self.handle(host, Input::Established);
+            }
+            _ if self.nodes[host].side.as_ref().is_none_or(|side| !side.job.needs_link()) => {}
+            Message::Accepted => self.handle(host, Input::Established),
+            Message::Word(word) => self.handle(host, Input::Heard(Some(word))),
+            Message::Keys(keys) => {
+                let present = self.keys(host, MOVED_SLOT);
+                keys.difference(&present).for_each(|key| self.append(host, MOVED_SLOT, Some(*key)));
+            }
+            Message::Closed => self.handle(host, Input::LinkLost),
+        }
+    }
+
+    fn take_step(&mut self, host: usize, step: Step) {
+        let (phase, now_ms) = (self.side(host).job.phase(), self.world.now_ms);
+        match step {
+            Step::Say(word) => return self.send(host, Message::Word(word)),
+            Step::Accept => return self.send(host, Message::Accepted),
+            Step::Claim => self.world.tell(host, Event::ClaimSlots(&moved_slots())),
+            Step::Purge | Step::Replicate { .. } => {}
+        }
+        let patience_ms = if let Step::Replicate { timeout_ms } = step { timeout_ms } else { None };
+        self.side(host).awaited = Some((phase, patience_ms.map_or(u64::MAX, |patience_ms| now_ms + patience_ms)));
+    }
+
+    /// Reports [`Input::Done`] when the work of the job's phase is done.
+    fn finish_work(&mut self, host: usize) {
+        let phase = self.side(host).job.phase();
+        let until_ms = self.side(host).awaited.filter(|(of, _)| *of == phase).map(|(_, until_ms)| until_ms);
+        match (phase, until_ms) {
+            (Phase::Snapshotting | Phase::Pausing, _) => self.send(host, Message::Keys(self.keys(host, MOVED_SLOT))),
+            (Phase::WaitingToPause, _) => {}
+            (Phase::Preparing | Phase::CleaningUp(_), Some(_)) if self.primary_of(host).is_some() => {}
+            (Phase::Preparing | Phase::CleaningUp(_), Some(_)) if !self.is_paused(host) => {
+                if self.nodes[host].topology.owner(MOVED_SLOT) != Some(Topology::MYSELF) {
+                    self.append(host, MOVED_SLOT, None);
+                }
+            }
+            (Phase::ReplicatingSnapshot | Phase::ReplicatingRest, Some(until_ms)) => {
+                let length =
+                    self.nodes[host].log.iter().rposition(|entry| entry.slot == MOVED_SLOT).map_or(0, |at| at + 1);
+                self.nodes[host].synced = self.nodes[host].log.len();
+                if !self.replicas_have(host, length) && self.world.now_ms < until_ms {
+                    return;
+                }
+            }
+            (Phase::Claiming | Phase::Reclaiming, Some(_)) if !self.world.hosts[host].is_saving => {}
+            _ => return,
+        }
+        self.handle(host, Input::Done);
+    }
+
+    fn drain(&mut self, host: usize) {
+        let Some(drain) = self.world.machine(host).wanted_drain() else { return };
+        if self.nodes[host].side.as_ref().is_none_or(|side| !side.job.delays(drain)) {
+            self.world.tell(host, Event::Drained);
+        }
+    }
+}
+
+fn moved_slots() -> SlotSet {
+    [MOVED_SLOT].into_iter().collect()
+}

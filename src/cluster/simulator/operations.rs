@@ -1,0 +1,216 @@
+//! Planned operations, each disturbed in every way at each of its steps.
+//!
+//! No slot may have two nodes that take writes. An operation that meets only other planned ones must lose no
+//! acknowledged write, and one that meets a crash no confirmed write. Afterwards no primary may have keys of another's slots.
+
+use super::deployment::{Deployment, NODE_TIMEOUT_MS, SHARDS};
+use super::setting;
+
+const SOURCE: usize = 0;
+const TARGET: usize = 1;
+const SOURCE_REPLICA: usize = SOURCE + SHARDS;
+const TARGET_REPLICA: usize = TARGET + SHARDS;
+
+const QUICK_MS: u64 = 200;
+/// Longer than a restarted primary waits in any case, and too short for a failover.
+const STALL_MS: u64 = NODE_TIMEOUT_MS * 5 / 8;
+/// Long enough for a failover.
+const LONG_MS: u64 = NODE_TIMEOUT_MS * 3 / 2;
+
+/// Ticks are a millisecond for this long after anything has happened, and `IDLE_TICK_MS` otherwise.
+const BUSY_MS: u64 = 40;
+const IDLE_TICK_MS: u64 = 50;
+const MAX_HISTORY_MS: u64 = 20 * NODE_TIMEOUT_MS;
+
+#[derive(Clone, Copy, Debug)]
+enum Act {
+    Migrate,
+    Failover(usize),
+    /// SIGTERM, and a start soon after the end.
+    Stop(usize),
+    Load {
+        host: usize,
+        for_ms: u64,
+    },
+    Crash {
+        host: usize,
+        for_ms: u64,
+    },
+    EmptyRestart(usize),
+    Stall {
+        host: usize,
+        for_ms: u64,
+    },
+}
+
+impl Act {
+    fn may_lose_writes(self) -> bool {
+        match self {
+            Act::Migrate | Act::Failover(_) | Act::Stop(_) | Act::Load { .. } => false,
+            Act::Crash { .. } | Act::EmptyRestart(_) => true,
+            Act::Stall { for_ms, .. } => for_ms > STALL_MS,
+        }
+    }
+}
+
+struct History {
+    deployment: Deployment,
+    /// Hosts that are down or stalled, and when that ends.
+    outages: Vec<(usize, u64)>,
+}
+
+impl History {
+    fn act(&mut self, act: Act) {
+        let (now_ms, deployment) = (self.deployment.world.now_ms, &mut self.deployment);
+        match act {
+            Act::Migrate => deployment.migrate(),
+            Act::Failover(host) => drop(deployment.world.command(host, "failover")),
+            Act::Stop(host) => deployment.stop(host),
+            Act::Load { host, for_ms } => deployment.begin_load(host, for_ms),
+            Act::Crash { host, for_ms } => {
+                deployment.crash(host, true);
+                self.outages.push((host, now_ms + for_ms));
+            }
+            Act::EmptyRestart(host) => deployment.crash(host, false),
+            Act::Stall { host, for_ms } => {
+                deployment.world.hosts[host].is_stalled = true;
+                self.outages.push((host, now_ms + for_ms));
+            }
+        }
+    }
+
+    /// Ends the outages that are due. A host that has ended without one starts again soon.
+    fn recover(&mut self) {
+        let (now_ms, deployment) = (self.deployment.world.now_ms, &mut self.deployment);
+        for host in 0..deployment.world.hosts.len() {
+            if !deployment.is_running(host) && self.outages.iter().all(|(other, _)| *other != host) {
+                self.outages.push((host, now_ms + QUICK_MS));
+            }
+        }
+        for (host, _) in self.outages.extract_if(.., |(_, until_ms)| *until_ms <= now_ms) {
+            deployment.world.rearrange(|index, other| other.is_stalled &= index != host);
+            if !deployment.is_running(host) {
+                deployment.start(host);
+            }
+        }
+    }
+}
+
+/// Runs an operation, with `faults` after `step` of its steps. False if it has fewer steps.
+fn run(seed: u64, hosts: usize, operation: Act, faults: &[Act], step: usize) -> bool {
+    let mut history = History { deployment: Deployment::new(seed, hosts), outages: Vec::new() };
+    let began_ms = history.deployment.world.now_ms;
+    history.act(operation);
+    let (mut progress, mut changed_ms, mut steps, mut pending) = (history.deployment.progress(), began_ms, 0, faults);
+    loop {
+        let now_ms = history.deployment.world.now_ms;
+        if steps == step && !pending.is_empty() {
+            std::mem::take(&mut pending).iter().for_each(|fault| history.act(*fault));
+        }
+        let is_busy = now_ms < changed_ms + BUSY_MS;
+        if !is_busy && history.outages.is_empty() && history.deployment.is_at_rest() {
+            break;
+        }
+        assert!(
+            now_ms < began_ms + MAX_HISTORY_MS,
+            "the cluster never comes to rest {}",
+            history.deployment.world.tables()
+        );
+        history.recover();
+        history.deployment.tick(if is_busy { 1 } else { IDLE_TICK_MS });
+        let latest = history.deployment.progress();
+        if latest != progress {
+            (progress, changed_ms, steps) = (latest, now_ms, steps + 1);
+        }
+    }
+    let may_lose_writes = pending.is_empty() && faults.iter().any(|fault| fault.may_lose_writes());
+    history.deployment.check_keys(|write| write.is_confirmed || !may_lose_writes);
+    if !pending.is_empty() {
+        assert_eq!(history.deployment.has_migrated(), matches!(operation, Act::Migrate));
+        let primary = history.deployment.world.machine(SOURCE).myself();
+        assert_eq!(primary.is_replica(), !matches!(operation, Act::Migrate), "the operation has had no effect");
+    }
+    pending.is_empty()
+}
+
+fn run_at_every_step(hosts: usize, operation: Act, faults: impl Iterator<Item = Vec<Act>>) {
+    let rounds = setting("BASALT_CLUSTER_ROUNDS").unwrap_or(1);
+    let mut failures = Vec::new();
+    for faults in faults {
+        for seed in setting("BASALT_TEST_SEED").map_or(0..rounds, |seed| seed..seed + 1) {
+            for step in 0.. {
+                match std::panic::catch_unwind(|| run(seed, hosts, operation, &faults, step)) {
+                    Ok(true) => {}
+                    Ok(false) => break,
+                    Err(_) => {
+                        failures.push(format!("{operation:?} with {faults:?} at step {step}: BASALT_TEST_SEED={seed}"));
+                        break;
+                    }
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+/// What can happen to a primary and its replica.
+fn faults_of_shard(primary: usize) -> impl Iterator<Item = Vec<Act>> {
+    let replica = primary + SHARDS;
+    let of_host = |host| {
+        [
+            Act::Stop(host),
+            Act::Crash { host, for_ms: QUICK_MS },
+            Act::Crash { host, for_ms: LONG_MS },
+            Act::EmptyRestart(host),
+            Act::Stall { host, for_ms: STALL_MS },
+            Act::Stall { host, for_ms: LONG_MS },
+        ]
+    };
+    let loads = [QUICK_MS, LONG_MS].map(|for_ms| Act::Load { host: replica, for_ms });
+    let single = [primary, replica].into_iter().flat_map(of_host).chain(loads).chain([Act::Failover(replica)]);
+    single.map(|act| vec![act]).chain([vec![Act::Stop(primary), Act::Stop(replica)]])
+}
+
+#[test]
+fn a_manual_failover_survives_a_fault_at_every_step() {
+    let late_replica = Act::Stall { host: SOURCE_REPLICA, for_ms: STALL_MS };
+    let forgotten_pause = vec![late_replica, Act::Crash { host: SOURCE, for_ms: QUICK_MS }];
+    let others = [vec![Act::Migrate], vec![Act::Failover(TARGET_REPLICA)], forgotten_pause];
+    let faults = faults_of_shard(SOURCE).chain(others);
+    run_at_every_step(2 * SHARDS, Act::Failover(SOURCE_REPLICA), faults);
+}
+
+#[test]
+fn the_hand_over_of_a_shutdown_survives_a_fault_at_every_step() {
+    let all_stop = (0..2 * SHARDS).map(Act::Stop).collect();
+    run_at_every_step(2 * SHARDS, Act::Stop(SOURCE), faults_of_shard(SOURCE).chain([all_stop]));
+}
+
+#[test]
+fn a_migration_survives_a_fault_of_its_source_at_every_step() {
+    run_at_every_step(2 * SHARDS, Act::Migrate, faults_of_shard(SOURCE));
+}
+
+#[test]
+fn a_migration_survives_a_fault_of_its_target_at_every_step() {
+    run_at_every_step(2 * SHARDS, Act::Migrate, faults_of_shard(TARGET));
+}
+
+#[test]
+fn a_migration_survives_faults_on_both_sides_at_every_step() {
+    let late_target = Act::Stall { host: TARGET, for_ms: STALL_MS };
+    let faults = [
+        vec![late_target, Act::Failover(SOURCE_REPLICA)],
+        vec![late_target, Act::Stop(SOURCE)],
+        vec![late_target, Act::Crash { host: SOURCE, for_ms: QUICK_MS }],
+        vec![Act::Failover(SOURCE_REPLICA), Act::Failover(TARGET_REPLICA)],
+        vec![Act::Stop(SOURCE), Act::Stop(TARGET)],
+    ];
+    run_at_every_step(2 * SHARDS, Act::Migrate, faults.into_iter());
+}
+
+#[test]
+fn a_migration_without_replicas_survives_a_crash_at_every_step() {
+    let crashes = [QUICK_MS, LONG_MS].map(|for_ms| [SOURCE, TARGET].map(|host| vec![Act::Crash { host, for_ms }]));
+    run_at_every_step(SHARDS, Act::Migrate, crashes.into_iter().flatten());
+}
