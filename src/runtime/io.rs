@@ -131,7 +131,6 @@ impl Event<'_> {
 pub struct IoCounters {
     /// Calls of `io_uring_enter` or `epoll_wait`.
     pub enters: u64,
-    pub ticks: u64,
     pub parks: u64,
     pub wake_ups_sent: u64,
     pub messages_sent: u64,

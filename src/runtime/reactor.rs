@@ -65,7 +65,6 @@ pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Re
         {
             let mut service = core.service.borrow_mut();
             let mut io = core.io.borrow_mut();
-            io.counters.ticks += 1;
             service.begin_tick(&mut io);
             // In this order: whom a message lets go on does so when the next tick begins, before an event can tell that its client has ended.
             deliver_events(&mut io, &mut buffers, |io, event| service.on_event(io, event));
