@@ -55,18 +55,18 @@ fn a_whole_snapshot_is_loaded_although_the_primary_has_died() {
     });
 }
 
+/// The primary asks a replica that had all its writes to take over, but the replica has since restarted from its files.
 #[test]
-fn a_takeover_waits_for_the_load() {
+fn a_takeover_needs_the_acknowledged_offset_and_abandons_a_load_beside_the_data() {
     let bytes = full_resync(2 * OFFSET, SnapshotFraming::Length, &snapshot(), b"");
     let directives = [("repl-diskless-load", "swapdb")];
-    let (replica, _primary) = resynchronising(&directives, "10000", Answer { bytes, hang_up: false });
+    let (replica, _primary) = resynchronising(&directives, "5000000", Answer { bytes, hang_up: false });
     wait_until("the load has begun", || replica.log().matches("Loading DB in memory").count() == 2);
-    replica.conn().send(&["PSYNC", ID, "1", "FAILOVER"]).expect("a connection");
-    wait_until("the replica is promoted", || {
-        drop(replica.conn().cmd("REPLICAOF NO ONE"));
-        !replica.info().is_replica()
-    });
-    assert_eq!(replica.info().number("second_repl_offset"), 2 * OFFSET + 1);
+    let take_over = |offset: i64| replica.conn().cmd(&format!("PSYNC {ID} {} FAILOVER SYNCED", offset + 1)).text();
+    assert_eq!(take_over(OFFSET + 1), "ERR PSYNC FAILOVER offset is ahead of my offset.");
+    assert!(replica.info().is_replica());
+    assert_eq!(take_over(OFFSET), "CONTINUE");
+    assert_eq!((replica.info().number("second_repl_offset"), replica.conn().ok("DBSIZE").int()), (OFFSET + 1, KEYS));
 }
 
 #[test]

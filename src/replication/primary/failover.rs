@@ -6,6 +6,7 @@
 //! Invariants
 //! - writes are held up from the beginning to the end, whichever end that is
 //! - nobody becomes a replica of this node meanwhile
+//! - unless the failover is forced, a target that has lost writes since it acknowledged them refuses to take over
 //! - both states end: the wait when no replica is left to wait for, and the takeover by a deadline
 
 use tracing::info;
@@ -14,6 +15,7 @@ use super::link::Link;
 use super::{Action, LinkId, Primary, Reason, ReplicaHandshake, Role};
 use crate::commands::replication::FailoverRequest;
 use crate::observe;
+use crate::types::numbers::parse_i64;
 
 /// The least time that the target gets to take over, however little is left of TIMEOUT.
 const MIN_TAKEOVER_MS: u64 = 5000;
@@ -33,6 +35,8 @@ pub(super) enum Failover {
         to: (String, i64),
         /// If the target has not answered by then, this node is the primary again.
         deadline_ms: u64,
+        /// The target has acknowledged every write; otherwise the failover is forced.
+        is_synced: bool,
     },
 }
 
@@ -146,7 +150,7 @@ impl Primary {
             match to.clone().filter(|_| force) {
                 Some(to) => {
                     info!("FAILOVER to {}:{} time out exceeded, failing over.", to.0, to.1);
-                    self.change_places(to, None, now_ms);
+                    self.change_places(to, None, false, now_ms);
                 }
                 None => self.end_failover("Replica never caught up before timeout"),
             }
@@ -165,14 +169,19 @@ impl Primary {
         let Some(replica) = self.links.values().filter(wanted).find(has_all) else { return };
         let to = (replica.ip().unwrap_or_default(), i64::from(replica.handshake.capabilities.listening_port));
         info!("Failover target {}:{} is synced, failing over.", to.0, to.1);
-        self.change_places(to, deadline_ms, now_ms);
+        self.change_places(to, deadline_ms, true, now_ms);
     }
 
     /// Without a deadline the target has `repl-timeout` to take over.
-    fn change_places(&mut self, to: (String, i64), deadline_ms: Option<u64>, now_ms: u64) {
+    fn change_places(&mut self, to: (String, i64), deadline_ms: Option<u64>, is_synced: bool, now_ms: u64) {
         let deadline_ms = deadline_ms.unwrap_or(now_ms + self.settings.timeout_s * 1000).max(now_ms + MIN_TAKEOVER_MS);
         self.actions.push(Action::FollowTarget { host: to.0.clone(), port: to.1 as u16 });
-        self.failover = Failover::InProgress { to, deadline_ms };
+        self.failover = Failover::InProgress { to, deadline_ms, is_synced };
+    }
+
+    /// Whether the node that is asked to take over has acknowledged every write.
+    pub fn is_successor_synced(&self) -> bool {
+        matches!(self.failover, Failover::InProgress { is_synced: true, .. })
     }
 
     // The other side
@@ -185,15 +194,17 @@ impl Primary {
         }
         let id = args.get(1);
         info!("Failover request received for replid {}.", String::from_utf8_lossy(&id[..id.len().min(64)]));
-        Some(match self.role {
-            Role::Primary => Err("ERR PSYNC FAILOVER can't be sent to a master."),
-            Role::Leaving { .. } | Role::Replica { .. } => {
-                if id.eq_ignore_ascii_case(self.stream.history().id().as_bytes()) {
-                    Ok(())
-                } else {
-                    Err("ERR PSYNC FAILOVER replid must match my replid.")
-                }
-            }
+        // A restart from files keeps the ID, but may set the offset back.
+        let next_byte = i64::try_from(self.stream.offset() + 1).ok();
+        let lacks_writes = args.len() > 4 && args.is(4, "synced") && parse_i64(args.get(2)) > next_byte;
+        Some(if self.role == Role::Primary {
+            Err("ERR PSYNC FAILOVER can't be sent to a master.")
+        } else if !id.eq_ignore_ascii_case(self.stream.history().id().as_bytes()) {
+            Err("ERR PSYNC FAILOVER replid must match my replid.")
+        } else if lacks_writes {
+            Err("ERR PSYNC FAILOVER offset is ahead of my offset.")
+        } else {
+            Ok(())
         })
     }
 

@@ -133,9 +133,9 @@ impl ReplicaSide {
         self.behind
     }
 
-    /// Whether a snapshot of the primary is under way, or has to be fetched again after a failed load.
+    /// Whether a snapshot of the primary is under way.
     pub fn is_synchronising(&self) -> bool {
-        self.sync.is_some() || self.has_dropped_data()
+        self.sync.is_some()
     }
 
     /// Whether the data were dropped for a snapshot that has not been installed. The node's files then hold more
@@ -164,6 +164,11 @@ impl ReplicaSide {
         let link = self.link.as_ref().filter(|_| self.standing.is_known())?;
         let heard_ms = if link.is_streaming() { link.last_io_ms() } else { link.down_since_ms? };
         Some((self.applier.applied(), self.now_ms().saturating_sub(heard_ms)))
+    }
+
+    /// Whether the node has given up its data for a snapshot that has arrived whole, which may be the only copy.
+    fn must_finish_load(&self) -> bool {
+        !self.standing.is_known() && self.sync.as_ref().is_some_and(Sync::is_whole_and_loading)
     }
 
     pub(super) fn note_in_sync(&mut self) {
@@ -204,6 +209,7 @@ impl Replication {
         let now_ms = self.replica.now_ms();
         let mut link = Link::new(target.host.clone(), target.port, settings(&self.config), None, now_ms);
         link.failover = self.fails_over();
+        link.is_synced = self.primary.machine.is_successor_synced();
         self.replica.target = Some(target);
         self.replica.link = Some(link);
         self.replica.guard.follow(now_ms);
@@ -214,7 +220,7 @@ impl Replication {
     }
 
     /// Ends the link to the primary, if there is one. `then` runs when everything that it has brought is applied,
-    /// including a whole snapshot that is being loaded.
+    /// including a whole snapshot for which the node has given up its data.
     pub fn close_link(&mut self, io: &mut ShardIo, then: Then) {
         self.replica.ending = Some(then);
         self.link_may_have_ended(io);
@@ -232,7 +238,7 @@ impl Replication {
     }
 
     pub(super) fn link_may_have_ended(&mut self, io: &mut ShardIo) {
-        if self.replica.ending.is_none() || self.replica.sync.as_ref().is_some_and(Sync::must_finish) {
+        if self.replica.ending.is_none() || self.replica.must_finish_load() {
             return;
         }
         if self.replica.link.take().is_some() {
@@ -652,7 +658,6 @@ impl Replication {
         let connection = replica.connection.as_ref();
         let ends = connection.and_then(|connection| replica.links.ends(connection.socket));
         let idle_ms = now_ms.saturating_sub(link.last_io_ms());
-        let if_held = |offset| if replica.standing.is_known() { offset } else { 0 };
         status.link = Some(LinkStatus {
             host: target.host.clone(),
             port: target.port,
@@ -662,8 +667,8 @@ impl Replication {
             last_io_s: if link.is_streaming() { seconds_since(link.last_io_ms()) } else { -1 },
             sync: link.sync_progress().map(|(size, received)| (size, received, seconds_since(link.last_io_ms()))),
             down_since_s: link.down_since_ms.map_or(-1, seconds_since),
-            read_offset: if_held(replica.stream.received_offset()),
-            applied_offset: if_held(replica.applier.applied()),
+            read_offset: replica.standing.reported(replica.stream.received_offset()),
+            applied_offset: replica.standing.reported(replica.applier.applied()),
             client_id: connection.map_or(0, |connection| connection.client_id),
             peer: ends.and_then(|ends| ends.peer),
             local: ends.and_then(|ends| ends.local),

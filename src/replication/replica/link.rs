@@ -159,6 +159,9 @@ pub struct Link {
     incoming: Option<Position>,
     /// Ask the primary with PSYNC to take over from us.
     pub failover: bool,
+    /// The failover is not forced: the other node has acknowledged every write, and is to refuse if it has lost some
+    /// since. Redis and Valkey ignore the word that says so.
+    pub is_synced: bool,
     /// When the link went down after it had been up.
     pub down_since_ms: Option<u64>,
     state: State,
@@ -186,6 +189,7 @@ impl Link {
             resume,
             incoming: None,
             failover: false,
+            is_synced: false,
             down_since_ms: None,
             state: State::Waiting { retry_ms: now_ms },
             last_io_ms: now_ms,
@@ -562,6 +566,7 @@ impl Link {
         };
         if self.failover {
             words.push(b"FAILOVER");
+            words.extend(self.is_synced.then_some(&b"SYNCED"[..]));
         }
         actions.push(send(&words));
         self.enter(State::Handshake(vec![Step::Psync]), now_ms);

@@ -5,7 +5,8 @@
 //! - keys change in the order of the stream, and a MULTI block or a command over several shards is seen as a whole or not at all
 //! - a link may break at any byte: what is not whole has had no effect, and the next link goes on where the last whole unit ended
 //! - a snapshot takes the place of the data on all shards at one moment, complete and checked, or not at all
-//! - a snapshot that has arrived whole is loaded to its end, even if the primary dies or the role is to change
+//! - a snapshot that has arrived whole is loaded even if the primary dies; a change of role waits for it, unless the
+//!   old data are still there
 //! - a watched replica does not copy a primary that has restarted empty ([`guard`])
 //! - memory for what has come and is not dealt with is bounded; beyond, the primary is not read
 //!

@@ -28,6 +28,11 @@ impl Standing {
         matches!(self, Standing::Known)
     }
 
+    /// What the node reports for an offset in its primary's stream: 0 unless it holds the data up to there.
+    pub fn reported(&self, offset: u64) -> u64 {
+        if self.is_known() { offset } else { 0 }
+    }
+
     /// The snapshot is installed. Returns its position, and the database in which the stream continues.
     pub fn replaced(&mut self) -> Option<(Position, u16)> {
         let Standing::Replacing { position, database } = self else { return None };

@@ -5,7 +5,7 @@
 //! - shards load into a keyspace of their own beside the live one; that takes its place on all shards at one moment, or nowhere
 //! - nothing is loaded while commands of the stream before are still under way
 //! - from the moment at which the old data are dropped until the new ones are complete, the node has no position that it could resume from
-//! - once the shards load a snapshot that has arrived whole, only damage in it ends the load early
+//! - once the old data are dropped for a snapshot that has arrived whole, only damage in it ends the load early
 //! - the old data are neither dropped nor replaced before the guard has agreed
 //!
 //! Stages: asked for → (size known) deciding → receiving into a file → beginning on all shards → loading → installing. From the socket there is
@@ -105,8 +105,8 @@ impl Sync {
         matches!(self.stage, Stage::Beginning | Stage::Loading | Stage::Installing)
     }
 
-    /// Whether the shards are loading a snapshot that has arrived whole. It may be the only copy of the data.
-    pub(super) fn must_finish(&self) -> bool {
+    /// Whether the shards are loading a snapshot that has arrived whole.
+    pub(super) fn is_whole_and_loading(&self) -> bool {
         self.ended && self.is_on_shards()
     }
 

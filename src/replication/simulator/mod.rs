@@ -9,18 +9,25 @@
 //!   between what is applied and what was taken
 //! - what a replica acknowledges is applied, and on one history it never goes back, unless it takes the data of another replica that is behind
 //! - a replica that comes back goes on whenever its history is known and the backlog reaches, and never otherwise
-//! - when faults end, all nodes come to the same data
+//! - the ID and the offset that a replica reports are those of the data that it holds
+//! - a replica that has dropped its keys for a snapshot installs it, unless it is damaged
+//! - after FAILOVER, whether it succeeds or is called off, the new primary has every write of the old one
+//! - a watched replica gives up its keys for an empty, unrelated primary only on command, and obeys every command
+//! - when faults end, every hand-over ends by itself, and all nodes come to the same data
 //!
 //! Cores of a replica hold commands back while a replica of its own takes a snapshot slowly; links are given up at every stage of a load; clients may
 //! use a command that replicas do not know.
 //!
 //! `BASALT_SIM_HISTORIES` is the number of histories; `BASALT_TEST_SEED` repeats one.
 
+mod hand_over;
 mod node;
+mod restarts;
 mod truth;
 mod upstream;
 mod wire;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use self::node::{Node, Role, World};
@@ -34,6 +41,8 @@ use crate::replication::replica::link::Event as LinkEvent;
 use crate::shard::simulator::{number_from, seeds};
 
 const TICK_MS: u64 = 100;
+/// How long an interrupted operation runs on before the nodes are put in order.
+const STEPS_AFTER_FAULT: u64 = 100;
 
 /// What the seed decides once for a history.
 #[derive(Debug)]
@@ -76,6 +85,19 @@ enum Faults {
         step: u64,
         fault: Fault,
     },
+    /// Node 0 hands over to node 1 as soon as that is in sync. `after` steps later the fault strikes the victim.
+    InHandOver {
+        after: u64,
+        fault: Fault,
+        victim: usize,
+    },
+    /// Node 1 has to synchronise anew as soon as it is in sync. The fault strikes `after` steps after the snapshot
+    /// has begun.
+    InLoad {
+        after: u64,
+        fault: Fault,
+        victim: usize,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,13 +107,28 @@ enum Fault {
     Stall,
     /// A node loses all it has. It comes back, with the role it had.
     Die,
+    /// A replica comes back with what it last saved.
+    Restart,
+    /// The snapshot that a replica loads is damaged.
+    Damage,
+    /// FAILOVER.
+    HandOver,
     /// A replica is promoted, and the others follow it.
     FailOver,
     /// A replica follows another node.
     Repoint,
 }
 
-const FAULTS: [Fault; 5] = [Fault::Cut, Fault::Stall, Fault::Die, Fault::FailOver, Fault::Repoint];
+const FAULTS: [Fault; 8] = [
+    Fault::Cut,
+    Fault::Stall,
+    Fault::Die,
+    Fault::Restart,
+    Fault::Damage,
+    Fault::HandOver,
+    Fault::FailOver,
+    Fault::Repoint,
+];
 
 /// What may happen next.
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +165,12 @@ impl Simulation {
             setting.fault_every = 0;
             setting.steps = setting.steps.min(800);
         }
+        let is_operation = matches!(faults, Faults::InHandOver { .. } | Faults::InLoad { .. });
+        if is_operation {
+            // Few steps, so that each can be tried.
+            setting =
+                Setting { nodes: 2 + dice.below(2), value_bytes: 10, piece_bytes: 3000, write_every: 8, ..setting };
+        }
         let mut world = World {
             now_ms: 1000,
             truth: Truth::default(),
@@ -149,11 +192,12 @@ impl Simulation {
             timeout_ms: 5000,
             frames: dice.below(2) == 0,
             swaps: dice.below(2) == 0,
-            has_unknown: dice.below(5) == 0,
+            has_unknown: dice.below(5) == 0 && !is_operation,
             commands: Arc::new(Commands::new()),
             up: vec![true; setting.nodes],
-            partial: 0,
-            full: 0,
+            is_watched: dice.below(2) == 0,
+            handed_over: BTreeMap::new(),
+            summary: Summary::default(),
             dice,
         };
         let mut nodes = Vec::new();
@@ -171,15 +215,50 @@ impl Simulation {
 
     /// Runs to the end, and checks everything.
     fn run(mut self) -> Summary {
-        while self.steps < self.setting.steps {
-            self.step();
+        match self.faults {
+            Faults::InHandOver { after, fault, victim } => {
+                self.prepare_operation();
+                self.nodes[0].hand_over(1, &mut self.world);
+                self.strike(after, fault, victim);
+            }
+            Faults::InLoad { after, fault, victim } => {
+                self.prepare_operation();
+                self.nodes[1].tell_link(LinkEvent::Refused("the history demands it"), &mut self.world);
+                self.nodes[1].retry_link(&self.world);
+                self.step_until("the snapshot does not begin", |it| it.nodes[1].is_loading());
+                self.strike(after, fault, victim);
+            }
+            Faults::Random | Faults::None | Faults::One { .. } => {
+                let steps = self.setting.steps;
+                self.step_until("the history does not end", |it| it.steps >= steps);
+            }
         }
         self.heal();
-        while !self.is_one() {
+        self.step_until("the nodes do not come to the same data", Simulation::is_one);
+        Summary { steps: self.setting.steps, ..self.world.summary }
+    }
+
+    fn step_until(&mut self, failure: &str, is_done: impl Fn(&Simulation) -> bool) {
+        while !is_done(self) {
             self.step();
-            assert!(self.steps < 1_000_000, "the nodes do not come to the same data");
+            assert!(self.steps < 1_000_000, "{failure}");
         }
-        Summary { steps: self.setting.steps, partial: self.world.partial, full: self.world.full }
+    }
+
+    /// Runs until node 1 follows node 0 and has saved some keys, and then lets node 0 write once more.
+    fn prepare_operation(&mut self) {
+        self.step_until("node 1 gets no data", |it| {
+            let node = &it.nodes[1];
+            node.upstream.as_ref().is_some_and(|link| link.is_up()) && node.applier.is_idle() && node.all().len() > 2
+        });
+        self.nodes[1].save();
+        self.write(self.setting.value_bytes);
+    }
+
+    fn strike(&mut self, after: u64, fault: Fault, victim: usize) {
+        (0..after).for_each(|_| self.step());
+        self.inflict(fault, victim);
+        (0..STEPS_AFTER_FAULT).for_each(|_| self.step());
     }
 
     fn step(&mut self) {
@@ -199,8 +278,8 @@ impl Simulation {
     }
 
     fn write(&mut self, value_bytes: usize) {
-        let primaries = self.nodes.iter().filter(|node| node.is_up && node.role == Role::Primary).map(|node| node.id);
-        let primaries: Vec<usize> = primaries.collect();
+        let takes_writes = |node: &&Node| node.is_up && node.role == Role::Primary && !node.is_paused;
+        let primaries: Vec<usize> = self.nodes.iter().filter(takes_writes).map(|node| node.id).collect();
         if !primaries.is_empty() {
             let node = primaries[self.world.dice.below(primaries.len())];
             self.written += 1;
@@ -214,6 +293,21 @@ impl Simulation {
             node.tell(PrimaryEvent::Tick, &mut self.world);
             let applied = node.applier.applied();
             node.tell_link(LinkEvent::Tick { applied }, &mut self.world);
+            if node.upstream.as_ref().is_some_and(|upstream| upstream.is_up()) {
+                node.note_in_sync(&self.world);
+            }
+            if self.world.dice.below(10) == 0 {
+                node.save();
+            }
+        }
+        let refuses = |node: &&Node| node.role == Role::Replica && node.guard.refusal(self.world.now_ms).is_some();
+        if let Some(id) = self.nodes.iter().find(refuses).map(|node| node.id) {
+            // In the end an operator orders the copy; until then Sentinels fail over, sooner or later.
+            if self.heals {
+                self.nodes[id].obey(&self.world);
+            } else if self.world.dice.below(5) == 0 {
+                self.fail_over(id);
+            }
         }
     }
 
@@ -378,15 +472,19 @@ impl Simulation {
             _ if self.heals => {}
             Faults::Random if self.setting.fault_every > 0 && self.world.dice.below(self.setting.fault_every) == 0 => {
                 let fault = FAULTS[self.world.dice.below(FAULTS.len())];
-                self.inflict(fault);
+                self.inflict_anywhere(fault);
             }
-            Faults::One { step, fault } if step == self.steps => self.inflict(fault),
-            Faults::Random | Faults::One { .. } | Faults::None => {}
+            Faults::One { step, fault } if step == self.steps => self.inflict_anywhere(fault),
+            Faults::Random | Faults::One { .. } | Faults::None | Faults::InHandOver { .. } | Faults::InLoad { .. } => {}
         }
     }
 
-    fn inflict(&mut self, fault: Fault) {
+    fn inflict_anywhere(&mut self, fault: Fault) {
         let node = self.world.dice.below(self.nodes.len());
+        self.inflict(fault, node);
+    }
+
+    fn inflict(&mut self, fault: Fault, node: usize) {
         match fault {
             Fault::Cut | Fault::Stall => {
                 let ids: Vec<u64> = self.world.wires.all.keys().copied().collect();
@@ -400,7 +498,14 @@ impl Simulation {
                     wire.stalled_until_ms = self.world.now_ms + 100 * (1 + self.world.dice.below(100)) as u64;
                 }
             }
-            Fault::Die => self.die(node),
+            Fault::Die => self.die(node, false),
+            Fault::Restart => self.die(node, true),
+            Fault::Damage => self.nodes[node].fail_load(&mut self.world),
+            Fault::HandOver => {
+                if let Some(primary) = self.target(node) {
+                    self.nodes[primary].hand_over(node, &mut self.world);
+                }
+            }
             Fault::FailOver => self.fail_over(node),
             Fault::Repoint => {
                 let to = self.world.dice.below(self.nodes.len());
@@ -409,8 +514,9 @@ impl Simulation {
         }
     }
 
-    /// A node dies and is there again, with nothing but its configuration.
-    fn die(&mut self, id: usize) {
+    /// A node dies and is there again, with its configuration and perhaps its files.
+    fn die(&mut self, id: usize, keeps_files: bool) {
+        let dump = self.nodes[id].dump.take().filter(|_| keeps_files);
         self.world.wires.died(id);
         let (role, shards) = (self.nodes[id].role, self.nodes[id].shards());
         let target = self.nodes[id].target();
@@ -420,13 +526,15 @@ impl Simulation {
             Role::Demoting { to } => Some(to),
             Role::Replica => target,
         };
-        if let Some(to) = to {
-            self.nodes[id].demote(to, &mut self.world.truth);
+        match (to, dump) {
+            (Some(to), Some(dump)) => self.nodes[id].restore(dump, to, &mut self.world),
+            (Some(to), None) => self.nodes[id].demote(to, &mut self.world.truth),
+            (None, _) => {}
         }
     }
 
     fn fail_over(&mut self, id: usize) {
-        if self.nodes[id].role != Role::Replica {
+        if self.nodes[id].role != Role::Replica || self.nodes[id].is_handing_over() {
             return;
         }
         self.nodes[id].promote(&mut self.world);
@@ -463,6 +571,10 @@ impl Simulation {
     /// REPLICAOF.
     fn point(&mut self, id: usize, to: usize) {
         let node = &mut self.nodes[id];
+        if node.is_handing_over() {
+            return;
+        }
+        (node.owed, node.returns_when_demoted) = (None, false);
         match node.role {
             Role::Primary => node.demote(to, &mut self.world.truth),
             Role::Replica => node.follow(to, &mut self.world),
@@ -473,6 +585,7 @@ impl Simulation {
                 node.follow(to, &mut self.world);
             }
         }
+        node.obey(&self.world);
     }
 
     // The end
@@ -483,6 +596,8 @@ impl Simulation {
         for wire in self.world.wires.all.values_mut() {
             wire.stalled_until_ms = 0;
         }
+        let is_settled = |node: &Node| !node.is_handing_over() && !node.returns_when_demoted;
+        self.step_until("a hand-over does not end", |it| it.nodes.iter().all(is_settled));
         let is_primary = |node: &&Node| matches!(node.role, Role::Primary | Role::Promoting);
         let primary = self.nodes.iter().find(is_primary).map(|node| node.id);
         let primary = primary.unwrap_or_else(|| {
@@ -517,7 +632,6 @@ impl Simulation {
     fn is_one(&self) -> bool {
         let Some(primary) = self.nodes.iter().find(|node| node.role == Role::Primary) else { return false };
         let history = primary.machine.stream().history();
-        let data = primary.all();
         self.nodes.iter().all(|node| {
             let upstream = node.upstream.as_ref();
             node.id == primary.id
@@ -525,17 +639,24 @@ impl Simulation {
                     && upstream.is_some_and(|upstream| upstream.is_up())
                     && node.history.as_deref() == Some(history.id())
                     && node.applier.is_idle()
-                    && node.all() == data)
+                    && node.all() == primary.all())
         })
     }
 }
 
 /// What a history was.
 #[derive(Clone, Copy, Debug, Default)]
-struct Summary {
+pub struct Summary {
     steps: u64,
+    /// Synchronisations of each kind.
     partial: u64,
     full: u64,
+    /// Promotions at the end of a hand-over.
+    hand_overs: u64,
+    /// Snapshots that were loaded on after their connection had ended.
+    orphaned_loads: u64,
+    /// Snapshots of an empty primary that were refused.
+    refusals: u64,
 }
 
 /// Tells the seed when a history fails.
@@ -556,14 +677,14 @@ fn simulate(seed: u64, faults: Faults) -> Summary {
 
 #[test]
 fn random_histories() {
-    let (mut partial, mut full) = (0, 0);
+    let mut counts = [0; 4];
     for seed in seeds(number_from("BASALT_SIM_HISTORIES").unwrap_or(300)) {
         let summary = simulate(seed, Faults::Random);
-        partial += summary.partial;
-        full += summary.full;
+        let more = [summary.partial, summary.full, summary.hand_overs, summary.refusals];
+        counts.iter_mut().zip(more).for_each(|(count, more)| *count += more);
     }
     if number_from("BASALT_TEST_SEED").is_none() {
-        assert!(partial > 0 && full > 0, "both ways of synchronisation are tried: {partial} and {full}");
+        assert!(!counts.contains(&0), "both synchronisations, hand-overs and refusals are tried: {counts:?}");
     }
 }
 
@@ -583,4 +704,29 @@ fn something_may_go_wrong_at_every_step() {
             }
         }
     }
+}
+
+/// Runs the operation once for each fault at each of its first `steps` steps, on the primary and on the replica.
+fn interrupt_at_every_step(steps: u64, faults: impl Fn(u64, Fault, usize) -> Faults) -> Vec<Summary> {
+    let mut summaries = Vec::new();
+    for seed in seeds(number_from("BASALT_SIM_HISTORIES").map_or(1, |histories| histories.div_ceil(1000))) {
+        for after in 0..steps {
+            let on_replica = [Fault::Cut, Fault::Die, Fault::Restart, Fault::Damage, Fault::FailOver, Fault::Repoint];
+            let cases = on_replica.map(|fault| (fault, 1)).into_iter().chain([(Fault::Die, 0)]);
+            summaries.extend(cases.map(|(fault, victim)| simulate(seed, faults(after, fault, victim))));
+        }
+    }
+    summaries
+}
+
+#[test]
+fn a_hand_over_may_be_interrupted_at_every_step() {
+    let summaries = interrupt_at_every_step(120, |after, fault, victim| Faults::InHandOver { after, fault, victim });
+    assert!(summaries.iter().any(|summary| summary.hand_overs > 0));
+}
+
+#[test]
+fn a_load_may_be_interrupted_at_every_step() {
+    let summaries = interrupt_at_every_step(48, |after, fault, victim| Faults::InLoad { after, fault, victim });
+    assert!(summaries.iter().any(|summary| summary.orphaned_loads > 0), "no primary dies during a load");
 }

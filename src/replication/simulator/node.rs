@@ -9,6 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Summary;
+use super::hand_over::HOST;
+use super::restarts::Dump;
 use super::truth::{Effect, Key, Recorder, State, Truth, UNKNOWN, Writes, commands};
 use super::upstream::Upstream;
 use super::wire::{Phase, Wires};
@@ -20,6 +23,7 @@ use crate::rdb::frame::{Contents, FrameEncoder};
 use crate::rdb::{Access, Compression, write_record};
 use crate::replication::primary::{Action, Event, LinkId, Primary, ReplicaHandshake, Settings};
 use crate::replication::replica::apply::Applier;
+use crate::replication::replica::guard::Guard;
 use crate::replication::replica::standing::Standing;
 use crate::replication::replica::stream::Stream;
 use crate::session::batch::{Batch, Response};
@@ -47,9 +51,11 @@ pub struct World {
     pub commands: Arc<Commands>,
     /// Which nodes are there to be connected to.
     pub up: Vec<bool>,
-    /// How often a replica went on, and how often it took everything.
-    pub partial: u64,
-    pub full: u64,
+    /// Sentinels or a cluster watch the nodes.
+    pub is_watched: bool,
+    /// By node, its data when it last asked another to take over.
+    pub handed_over: BTreeMap<usize, State>,
+    pub summary: Summary,
 }
 
 /// What a core tells the replication core.
@@ -65,6 +71,9 @@ pub enum Mail {
     },
     LogIsOff,
     Demoted {
+        number: u64,
+    },
+    WritesPaused {
         number: u64,
     },
     Replies(Box<Batch>),
@@ -134,7 +143,17 @@ pub struct Node {
     pub mail: Vec<VecDeque<Mail>>,
     source: Option<Source>,
     spools: BTreeMap<u64, Vec<u8>>,
+    // In a hand-over
+    pub is_paused: bool,
+    pub asks_for_takeover: bool,
+    pub returns_when_demoted: bool,
+    /// The data that the node must hold when it is promoted.
+    pub owed: Option<State>,
     // As a replica
+    pub guard: Guard,
+    /// REPLICAOF has named the primary, and the node has not been in sync since.
+    pub is_ordered: bool,
+    pub dump: Option<Dump>,
     pub upstream: Option<Upstream>,
     pub applier: Applier,
     /// The stream behind the data; whether they are of a history at all.
@@ -172,6 +191,13 @@ impl Node {
             mail: (0..shards).map(|_| VecDeque::new()).collect(),
             source: None,
             spools: BTreeMap::new(),
+            is_paused: false,
+            asks_for_takeover: false,
+            returns_when_demoted: false,
+            owed: None,
+            guard: Guard::default(),
+            is_ordered: false,
+            dump: None,
             upstream: None,
             applier: Applier::new(Arc::clone(&world.commands), SlotMap::even(shards)),
             stream: Stream::new(0, 0),
@@ -276,14 +302,15 @@ impl Node {
         }
     }
 
-    fn close_logs(&mut self) {
+    /// Returns the number of the next batch.
+    pub fn close_logs(&mut self) -> u64 {
         (0..self.shards()).for_each(|shard| self.close_log(shard));
+        self.sequencer.next()
     }
 
     /// At a moment when all locks are held: turns the logs on or off. Whatever is written before it turns them on is in no batch.
     fn turn_logs(&mut self, on: bool, truth: &mut Truth) -> u64 {
-        self.close_logs();
-        let (number, was_on) = (self.sequencer.next(), self.logs[0].is_on());
+        let (number, was_on) = (self.close_logs(), self.logs[0].is_on());
         self.logs.iter_mut().for_each(|log| log.turn(on));
         if on && !was_on {
             self.writes.restart(number, self.all());
@@ -399,6 +426,7 @@ impl Node {
             Mail::SnapshotOver { snapshot } => self.tell(Event::SnapshotOver { snapshot, error: None }, world),
             Mail::LogIsOff => self.tell(Event::LogIsOff, world),
             Mail::Demoted { number } => self.tell(Event::Demoted { number }, world),
+            Mail::WritesPaused { number } => self.tell(Event::WritesPaused { number }, world),
             Mail::SpoolWritten { spool, bytes } => {
                 self.tell(Event::SpoolWritten { spool, result: Ok(bytes) }, world);
             }
@@ -480,13 +508,12 @@ impl Node {
             }
             Action::Merged { bytes } => drop(self.sequencer.merged(bytes)),
             Action::GoodReplicas(_) | Action::MaySave => {}
-            Action::Answer { .. }
-            | Action::PromoteSelf
-            | Action::PauseWrites
-            | Action::ResumeWrites
-            | Action::FollowTarget { .. }
-            | Action::FollowNobody
-            | Action::SavedAt { .. } => panic!("nobody has asked for it"),
+            Action::Answer { .. } | Action::SavedAt { .. } => panic!("nobody has asked for it"),
+            Action::PromoteSelf => self.promote(world),
+            Action::PauseWrites => self.pause_writes(),
+            Action::ResumeWrites => (self.is_paused, self.asks_for_takeover) = (false, false),
+            Action::FollowTarget { port, .. } => self.follow_successor(port, world),
+            Action::FollowNobody => self.take_back(world),
             Action::Demoted => self.demoted(world),
             Action::SpoolOpen { spool } => drop(self.spools.insert(spool, Vec::new())),
             Action::SpoolWrite { spool, bytes } => {
@@ -527,6 +554,9 @@ impl Node {
         self.stream = Stream::new(stream.offset(), 0);
         self.applier.begin_at(stream.offset());
         self.follow(to, world);
+        if std::mem::take(&mut self.returns_when_demoted) {
+            self.promote(world);
+        }
     }
 
     /// REPLICAOF NO ONE.
@@ -549,6 +579,8 @@ impl Node {
         self.try_cut(world);
         self.role = Role::Primary;
         self.standing = Standing::Known;
+        self.obey(world);
+        self.check_hand_over(world);
         self.turn_logs(true, &mut world.truth);
         self.tell(Event::Promoted, world);
     }
@@ -623,6 +655,7 @@ impl Node {
 
     /// Holds the data of a replica against the history that it claims to follow.
     pub fn check(&self, truth: &Truth) {
+        self.check_report(truth);
         let Some(id) = self.history.as_ref().filter(|_| self.role != Role::Primary && self.is_up) else { return };
         if matches!(self.role, Role::Demoting { .. }) {
             return;
@@ -643,6 +676,22 @@ impl Node {
         }
     }
 
+    /// Checks the replication ID and the offset that a replica reports in INFO against the data that it holds.
+    fn check_report(&self, truth: &Truth) {
+        if self.role != Role::Replica || !self.applier.is_idle() || self.standing.is_being_replaced() {
+            return;
+        }
+        let stream = self.machine.stream();
+        let (id, offset) = (stream.history().id(), self.standing.reported(self.applier.applied()).max(stream.offset()));
+        match &self.history {
+            // The caller compares the data with that position.
+            Some(held) => assert_eq!((id, offset), (held.as_str(), self.applier.applied()), "node {}", self.id),
+            // A former primary without a backlog has written without counting.
+            None if stream.backlog().is_none() => {}
+            None => assert!(offset == 0 && truth.maker(id).is_none(), "node {} reports {offset} of {id}", self.id),
+        }
+    }
+
     // Replicas of this node
 
     /// Bytes of a replica that are for a core: it introduces itself, and asks to be one.
@@ -659,10 +708,16 @@ impl Node {
                 let handshake = ReplicaHandshake {
                     capabilities: capabilities.clone(),
                     request: words.clone(),
+                    peer: Some((HOST.parse::<std::net::IpAddr>().expect("an address"), 0).into()),
                     ..ReplicaHandshake::default()
                 };
                 wire.phase = Phase::Joined;
-                self.join(id, handshake, world);
+                if args.len() > 3 {
+                    let asker = wire.replica;
+                    self.join_to_take_over(id, handshake, asker, world);
+                } else {
+                    self.join(id, handshake, world);
+                }
                 if from < input.len() {
                     self.tell(Event::Received { link: id, bytes: &input[from..] }, world);
                 }
@@ -674,9 +729,21 @@ impl Node {
                 capabilities.psync2 |= args.is(i, "psync2");
                 capabilities.frames |= args.is(i, "basalt-frames");
             }
+            if args.len() == 3 && args.is(1, "listening-port") {
+                capabilities.listening_port = String::from_utf8_lossy(args.get(2)).parse().expect("a port");
+            }
             wire.to_replica.push(reply);
         }
         held.extend_from_slice(&input[from..]);
+    }
+
+    /// PSYNC FAILOVER from the node `asker`.
+    fn join_to_take_over(&mut self, link: LinkId, handshake: ReplicaHandshake, asker: usize, world: &mut World) {
+        let before = std::mem::replace(&mut self.owed, world.handed_over.get(&asker).cloned());
+        self.tell(Event::Joined { link, handshake: Box::new(handshake) }, world);
+        if self.role != Role::Promoting {
+            self.owed = before;
+        }
     }
 
     /// Whether the stream goes on or not is known beforehand.
@@ -693,7 +760,7 @@ impl Node {
         let is_own = history.id() == id;
         let is_second = history.second().is_some_and(|(second, valid_to)| second == id && asked <= valid_to as i64);
         let serves = self.role == Role::Primary || self.upstream.as_ref().is_some_and(|upstream| upstream.is_up());
-        let goes_on = serves && is_kept && (is_own || is_second);
+        let goes_on = serves && !self.is_handing_over() && is_kept && (is_own || is_second);
         if goes_on {
             let offset = asked as u64 - 1;
             assert!(world.truth.are_one(history.id(), &id, offset), "{id} is another history at {offset}");
@@ -706,7 +773,7 @@ impl Node {
         let goes_on =
             goes_on || (went_on && is_kept && (is_own || is_second) && matches!(self.role, Role::Demoting { .. }));
         assert_eq!(went_on, goes_on, "{id} at {asked}, where the backlog reaches: {is_kept}, as {:?}", self.role);
-        world.partial += u64::from(went_on);
-        world.full += counters.sync_full - before.sync_full;
+        world.summary.partial += u64::from(went_on);
+        world.summary.full += counters.sync_full - before.sync_full;
     }
 }

@@ -8,6 +8,7 @@ use crate::rdb::frame::decode_frame;
 use crate::rdb::{Record, Records};
 use crate::replication::primary::Event as PrimaryEvent;
 use crate::replication::replica::apply::{FollowError, Ready};
+use crate::replication::replica::guard::{Offer, Verdict};
 use crate::replication::replica::link::{Action, Event, Link, Position, Settings};
 use crate::replication::replica::load::Loader;
 use crate::replication::replica::standing::Standing;
@@ -55,6 +56,10 @@ pub struct Loading {
     installs: bool,
     /// The old data are to be dropped, as soon as they are at rest.
     flushes: bool,
+    /// The node had keys when the snapshot began. They are dropped only once it has arrived whole.
+    replaces_keys: bool,
+    /// The bytes that arrived before the node's data were at rest; `None` once the guard has seen them.
+    unguarded: Option<Vec<u8>>,
     incoming: Vec<State>,
 }
 
@@ -99,21 +104,65 @@ impl Node {
             version: "7.2.4".into(),
             ..Settings::default()
         };
-        let link = Link::new("node".into(), target as u16, settings, self.resume(), world.now_ms);
+        let mut link = Link::new("node".into(), target as u16, settings, self.resume(), world.now_ms);
+        link.failover = self.asks_for_takeover;
+        link.is_synced = self.machine.is_successor_synced();
+        self.guard.follow(world.now_ms);
         let attempts = self.upstream.as_ref().map_or(0, |upstream| upstream.attempts);
         self.upstream = Some(Upstream { target, link, wire: None, input: Vec::new(), loading: None, attempts });
+    }
+
+    /// A command has named the primary.
+    pub fn obey(&mut self, world: &World) {
+        self.is_ordered = true;
+        if self.guard.order() {
+            self.retry_link(world);
+        }
+    }
+
+    pub fn retry_link(&mut self, world: &World) {
+        if let Some(upstream) = &mut self.upstream {
+            upstream.link.retry_now(world.now_ms);
+        }
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| upstream.loading.is_some())
+    }
+
+    pub fn note_in_sync(&mut self, world: &World) {
+        self.is_ordered = false;
+        self.guard.in_sync(world.now_ms);
+    }
+
+    /// The snapshot that is being loaded turns out to be damaged.
+    pub fn fail_load(&mut self, world: &mut World) {
+        let upstream = self.upstream.as_mut();
+        if upstream.and_then(|upstream| upstream.loading.take_if(|loading| !loading.installs)).is_some() {
+            self.tell_link(Event::Failed, world);
+            self.change_role_after_load(world);
+        }
+    }
+
+    fn change_role_after_load(&mut self, world: &mut World) {
+        if let Some(target) = self.next_target.take() {
+            self.follow(target, world);
+            self.obey(world);
+        }
+        self.try_promote(world);
     }
 
     pub fn target(&self) -> Option<usize> {
         self.next_target.or(self.upstream.as_ref().map(|upstream| upstream.target))
     }
 
-    /// Whether a snapshot has arrived whole and is not installed yet.
+    /// Whether a snapshot has arrived whole and the node has given up its own data for it.
     pub fn must_finish_load(&self) -> bool {
-        self.upstream.as_ref().and_then(|upstream| upstream.loading.as_ref()).is_some_and(|loading| loading.has_ended)
+        let loading = self.upstream.as_ref().and_then(|upstream| upstream.loading.as_ref());
+        loading.is_some_and(|loading| loading.has_ended) && !self.standing.is_known()
     }
 
-    fn resume(&self) -> Option<Position> {
+    pub fn resume(&self) -> Option<Position> {
         self.standing.resume(self.machine.stream())
     }
 
@@ -124,7 +173,11 @@ impl Node {
             world.wires.close_by_replica(wire);
         }
         upstream.input.clear();
-        upstream.loading = None;
+        if let Some(loading) = upstream.loading.take() {
+            let has_dropped_keys = loading.replaces_keys && !loading.flushes && !world.swaps;
+            assert!(!has_dropped_keys, "node {} abandons the snapshot for which it has dropped its keys", self.id);
+        }
+        self.guard.cancel();
         self.stream = Stream::new(self.stream.offset(), self.stream.database());
         self.applier.forget_acknowledgement();
         let resume = self.resume();
@@ -163,11 +216,11 @@ impl Node {
             let input = std::mem::take(&mut upstream.input);
             let mut actions = Vec::new();
             let consumed = upstream.link.handle(Event::Input(&input), world.now_ms, &mut actions);
-            let gave_up = actions.contains(&Action::Close);
+            let wire = upstream.wire;
             for action in actions {
                 self.link_action(action, &input, world);
             }
-            let Some(upstream) = self.upstream.as_mut().filter(|_| !gave_up) else { return };
+            let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.wire == wire) else { return };
             upstream.input.extend_from_slice(&input[consumed..]);
             if consumed == 0 {
                 break;
@@ -191,7 +244,10 @@ impl Node {
             }
             Action::Send(bytes) => self.say(&bytes, world),
             Action::Close => self.leave_upstream(world),
-            Action::HangUp => upstream.wire.take().into_iter().for_each(|wire| world.wires.close_by_replica(wire)),
+            Action::HangUp => {
+                upstream.wire.take().into_iter().for_each(|wire| world.wires.close_by_replica(wire));
+                world.summary.orphaned_loads += 1;
+            }
             Action::Continue { new_id } => {
                 if let Some(id) = new_id {
                     self.history = Some(id);
@@ -199,6 +255,7 @@ impl Node {
                 let id = self.history.clone().expect("whoever goes on has a history");
                 self.tell(PrimaryEvent::Continued { id, offset: self.machine.stream().offset() }, world);
                 self.tell(PrimaryEvent::Upstream { up: true }, world);
+                self.note_in_sync(world);
             }
             Action::FullResync(position) => {
                 let position = position.expect("every primary knows positions");
@@ -210,23 +267,31 @@ impl Node {
                     has_ended: false,
                     installs: false,
                     flushes: !world.swaps,
+                    replaces_keys: false,
+                    unguarded: Some(Vec::new()),
                     incoming: vec![State::new(); self.data.len()],
                 });
             }
-            Action::Begin { .. } => self.try_flush(world),
+            Action::Begin { .. } => self.try_install(world),
             Action::Payload(range) => {
-                let loading = upstream.loading.as_mut().expect("a snapshot is coming");
-                loading.loader.feed(&input[range]).expect("a sound snapshot");
+                let Some(loading) = &mut upstream.loading else { return };
+                let bytes = &input[range];
+                loading.loader.feed(bytes).expect("a sound snapshot");
+                if let Some(unguarded) = &mut loading.unguarded {
+                    unguarded.extend_from_slice(bytes);
+                }
                 self.hand_out_parcels();
+                let verdict = self.guard.feed(bytes, world.now_ms).expect("a sound snapshot");
+                self.carry_out(verdict, world);
             }
             Action::End => {
-                let loading = upstream.loading.as_mut().expect("a snapshot is coming");
+                let Some(loading) = &mut upstream.loading else { return };
                 loading.loader.finish().expect("a whole snapshot");
                 loading.has_ended = true;
                 self.hand_out_parcels();
                 self.try_install(world);
             }
-            Action::Failover { .. } => panic!("nobody has asked for it"),
+            Action::Failover { accepted } => self.tell(PrimaryEvent::FailoverAnswered { accepted }, world),
         }
     }
 
@@ -266,14 +331,56 @@ impl Node {
         }
     }
 
+    /// Shows the guard what has arrived of the snapshot. Only while the node's data are at rest.
+    fn consult_guard(&mut self, world: &mut World) {
+        let own_keys = self.all().len() as u64;
+        let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading.as_mut()) else { return };
+        let mut verdict = Verdict::Proceed;
+        if let Some(bytes) = loading.unguarded.take() {
+            loading.replaces_keys = own_keys > 0;
+            let history = self.machine.stream().history();
+            let own = Position { id: history.id().to_owned(), offset: history.offset() };
+            let offer = self.standing.is_known().then_some(Offer { own: &own, own_keys, snapshot: &loading.position });
+            if world.is_watched {
+                self.guard.watched(world.now_ms);
+            }
+            self.guard.begin(offer, world.now_ms);
+            verdict = self.guard.feed(&bytes, world.now_ms).expect("a sound snapshot");
+        }
+        if verdict == Verdict::Proceed && loading.has_ended {
+            verdict = self.guard.finish(world.now_ms).expect("a whole snapshot");
+        }
+        self.carry_out(verdict, world);
+    }
+
+    fn carry_out(&mut self, verdict: Verdict, world: &mut World) {
+        if let Verdict::Decline { pause_ms } = verdict {
+            assert!(!self.is_ordered, "node {} disobeys REPLICAOF", self.id);
+            world.summary.refusals += u64::from(world.is_watched);
+            self.tell_link(Event::Declined { pause_ms }, world);
+        }
+    }
+
+    /// Checks that a watched replica gives up its keys for an empty, unrelated snapshot only on command.
+    fn check_sacrifice(&self, world: &World) {
+        let Some(loading) = self.upstream.as_ref().and_then(|upstream| upstream.loading.as_ref()) else { return };
+        let Position { id, offset } = &loading.position;
+        if world.is_watched && !self.is_ordered && !self.all().is_empty() && id != self.machine.stream().history().id()
+        {
+            let data = world.truth.at(id, *offset);
+            assert!(data.is_none_or(|data| !data.is_empty()), "node {} is wiped by an empty primary", self.id);
+        }
+    }
+
     /// Drops the old data before new ones are here: from then on the node has no position.
     fn try_flush(&mut self, world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
-        let is_idle = self.applier.is_idle() && !self.standing.is_being_replaced();
-        if let Some(loading) = upstream.loading.as_mut().filter(|loading| loading.flushes && is_idle) {
+        let is_due = |loading: &&mut Loading| loading.flushes && (loading.has_ended || !loading.replaces_keys);
+        if let Some(loading) = upstream.loading.as_mut().filter(is_due) {
             loading.flushes = false;
-            self.standing = Standing::Dropped;
             upstream.link.resume = None;
+            self.check_sacrifice(world);
+            self.standing = Standing::Dropped;
             self.history = None;
             self.data.iter_mut().for_each(State::clear);
             self.tell(PrimaryEvent::NewHistory { id: crate::base::random::random_hex(), offset: 0 }, world);
@@ -282,10 +389,11 @@ impl Node {
 
     /// Asks for the moment at which the new data take the place of the old, once both are at rest.
     pub fn try_install(&mut self, world: &mut World) {
-        self.try_flush(world);
         if !self.applier.is_idle() || self.standing.is_being_replaced() {
             return;
         }
+        self.consult_guard(world);
+        self.try_flush(world);
         let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading.as_mut()) else { return };
         if !loading.has_ended || !loading.loader.is_taken_in() || loading.installs {
             return;
@@ -295,6 +403,7 @@ impl Node {
         self.standing =
             Standing::Replacing { position: Some(loading.position.clone()), database: summary.stream_database };
         self.replacement = Some((loading.attempt, std::mem::take(&mut loading.incoming)));
+        self.check_sacrifice(world);
     }
 
     /// The new data are there.
@@ -315,11 +424,10 @@ impl Node {
         let loading = self.upstream.as_mut().and_then(|upstream| upstream.loading.take());
         assert_eq!(loading.map(|loading| loading.attempt), Some(attempt), "a whole snapshot is never abandoned");
         self.tell(PrimaryEvent::Upstream { up: true }, world);
+        self.note_in_sync(world);
         self.tell_link(Event::Installed, world);
         self.take_input(world);
-        if let Some(target) = self.next_target.take() {
-            self.follow(target, world);
-        }
+        self.change_role_after_load(world);
         self.applied_more(world);
     }
 

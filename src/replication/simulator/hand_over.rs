@@ -1,0 +1,57 @@
+//! FAILOVER on a simulated node, and the check that a hand-over loses no acknowledged write.
+
+use super::node::{Mail, Node, Role, World};
+use crate::commands::replication::FailoverRequest;
+use crate::observe::replication::Failover;
+
+/// The address of every node. Node `n` listens on port `n + 1`.
+pub const HOST: &str = "127.0.0.1";
+const TIMEOUT_MS: u64 = 3000;
+
+impl Node {
+    /// FAILOVER TO the node with that index. As a client would, it ignores a refusal.
+    pub fn hand_over(&mut self, to: usize, world: &mut World) {
+        let to = Some((HOST.to_owned(), to as i64 + 1));
+        let request = FailoverRequest { to, timeout_ms: Some(TIMEOUT_MS), force: false };
+        if self.role == Role::Primary && self.machine.fail_over(request, world.now_ms).is_ok() {
+            self.flush(world);
+        }
+    }
+
+    /// REPLICAOF is refused meanwhile.
+    pub fn is_handing_over(&self) -> bool {
+        self.machine.failover_status() != Failover::None
+    }
+
+    pub fn pause_writes(&mut self) {
+        self.is_paused = true;
+        let number = self.close_logs();
+        self.mail[0].push_back(Mail::WritesPaused { number });
+    }
+
+    /// Every write so far is acknowledged, so the next primary needs exactly these data.
+    pub fn follow_successor(&mut self, port: u16, world: &mut World) {
+        world.handed_over.insert(self.id, self.all());
+        self.asks_for_takeover = true;
+        self.demote(usize::from(port) - 1, &mut world.truth);
+    }
+
+    /// The hand-over is called off: this node is the primary again.
+    pub fn take_back(&mut self, world: &mut World) {
+        self.asks_for_takeover = false;
+        self.is_paused = false;
+        self.owed = world.handed_over.get(&self.id).cloned();
+        match self.role {
+            Role::Demoting { .. } => self.returns_when_demoted = true,
+            Role::Primary | Role::Replica | Role::Promoting => self.promote(world),
+        }
+    }
+
+    /// Called at each promotion.
+    pub fn check_hand_over(&mut self, world: &mut World) {
+        if let Some(owed) = self.owed.take() {
+            assert_eq!(self.all(), owed, "node {} lacks acknowledged writes after a hand-over", self.id);
+            world.summary.hand_overs += 1;
+        }
+    }
+}

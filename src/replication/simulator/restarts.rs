@@ -1,0 +1,41 @@
+//! Restarts of a simulated replica from its files.
+
+use super::node::{Node, Role, World};
+use super::truth::State;
+use crate::replication::primary::Event as PrimaryEvent;
+use crate::replication::replica::link::Position;
+use crate::replication::replica::stream::Stream;
+
+/// What a replica has saved.
+#[derive(Clone)]
+pub struct Dump {
+    data: Vec<State>,
+    position: Position,
+    database: u16,
+}
+
+impl Node {
+    /// Saves the data of a replica, if they are at rest and belong to a history.
+    pub fn save(&mut self) {
+        if self.role == Role::Replica
+            && self.applier.is_idle()
+            && self.history.is_some()
+            && let Some(position) = self.resume()
+        {
+            self.dump = Some(Dump { data: self.data.clone(), position, database: self.stream.database() });
+        }
+    }
+
+    /// Starts this new node from a dump, as a replica of `to`.
+    pub fn restore(&mut self, dump: Dump, to: usize, world: &mut World) {
+        let Dump { data, position: Position { id, offset }, database } = dump.clone();
+        self.role = Role::Demoting { to };
+        self.tell(PrimaryEvent::Demoted { number: 0 }, world);
+        (self.data, self.history, self.dump) = (data, Some(id.clone()), Some(dump));
+        self.stream = Stream::new(offset, database);
+        self.applier.begin_at(offset);
+        self.tell(PrimaryEvent::NewHistory { id, offset }, world);
+        self.guard.restored(0, world.now_ms);
+        self.follow(to, world);
+    }
+}
