@@ -1,7 +1,8 @@
 //! A primary restarts without its data. A watched replica keeps its own; an unwatched one copies, as in Redis.
 
 use crate::common::Kind::{self, Basalt, Redis};
-use crate::common::{Conn, Node, wait_until};
+use crate::common::sentinels::{BOUND, NEVER_DOWN_MS, Sentinels};
+use crate::common::{Conn, Node, wait_until, wait_up_to};
 use crate::support::{at_once, wait_link_up, wait_synced};
 
 const KEYS: i64 = 100;
@@ -81,6 +82,31 @@ fn a_watched_replica_keeps_its_data_until_it_is_told_to_copy() {
         wait_synced(&primary, &[&replica]);
         assert!(!replica.info().has("master_sync_refused") && !replica.info().has("master_link_refused"));
     });
+}
+
+/// The other replica is Redis's. It copies the empty primary, and must not be promoted.
+#[test]
+fn sentinels_replace_the_empty_primary() {
+    let (mut primary, replica) = group(Redis, &[]);
+    let copier = Node::start(Redis, &[("replica-priority", "1")]);
+    copier.replicate(primary.port);
+    wait_synced(&primary, &[&copier]);
+    let lines = format!("sentinel down-after-milliseconds group {NEVER_DOWN_MS}");
+    let sentinels = Sentinels::of([Basalt(1); 3], &primary, &[&replica, &copier], &lines);
+    replica.pause();
+    primary.kill();
+    primary.restart();
+    wait_until("Redis has copied the empty primary", || keys(&copier) == 0);
+    replica.resume();
+    sentinels.wait_to_name(&replica);
+    wait_up_to(BOUND, "the other nodes follow", || {
+        [&primary, &copier].iter().all(|node| {
+            let info = node.info();
+            info.link_up() && info.number("master_port") == i64::from(replica.port)
+        })
+    });
+    wait_synced(&replica, &[&primary, &copier]);
+    assert_eq!(keys(&primary), KEYS);
 }
 
 #[test]

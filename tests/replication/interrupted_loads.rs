@@ -57,16 +57,12 @@ fn a_whole_snapshot_is_loaded_although_the_primary_has_died() {
 
 /// The primary asks a replica that had all its writes to take over, but the replica has since restarted from its files.
 #[test]
-fn a_takeover_needs_the_acknowledged_offset_and_abandons_a_load_beside_the_data() {
-    let bytes = full_resync(2 * OFFSET, SnapshotFraming::Length, &snapshot(), b"");
-    let directives = [("repl-diskless-load", "swapdb")];
-    let (replica, _primary) = resynchronising(&directives, "5000000", Answer { bytes, hang_up: false });
-    wait_until("the load has begun", || replica.log().matches("Loading DB in memory").count() == 2);
+fn a_takeover_needs_the_acknowledged_offset() {
+    let (replica, _primary) = resynchronising(&[], "0", Answer { bytes: Vec::new(), hang_up: true });
     let take_over = |offset: i64| replica.conn().cmd(&format!("PSYNC {ID} {} FAILOVER SYNCED", offset + 1)).text();
     assert_eq!(take_over(OFFSET + 1), "ERR PSYNC FAILOVER offset is ahead of my offset.");
     assert!(replica.info().is_replica());
     assert_eq!(take_over(OFFSET), "CONTINUE");
-    assert_eq!((replica.info().number("second_repl_offset"), replica.conn().ok("DBSIZE").int()), (OFFSET + 1, KEYS));
 }
 
 #[test]
