@@ -547,6 +547,10 @@ impl Sentinel {
         old.becomes(Kind::Replica, name.clone());
         if let Some(link) = self.links.get_mut(&group.primary.link) {
             link.owner = Owner::Primary { group: group.name.clone() };
+            // The leader has just reached it. An earlier outage, whose end has not shown here yet, must not count.
+            link.silent_since = link.silent_since.map(|_| self.clock.now_ms);
+            link.refused_since = None;
+            link.retry_ms = self.clock.now_ms;
         }
         if let Some(link) = self.links.get_mut(&old.link) {
             link.owner = Owner::Replica { group: group.name.clone(), name: name.clone() };

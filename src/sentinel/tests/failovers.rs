@@ -352,6 +352,18 @@ fn a_hand_over_that_its_leader_has_not_announced_is_adopted() {
     assert_eq!(bench.group().current().address.host, "10.0.0.2");
 }
 
+#[test]
+fn a_new_primary_is_not_down_for_an_outage_before_its_promotion() {
+    let mut bench = Bench::new(&[&primary("a", 100), ""], &[]);
+    bench.pass(3000);
+    let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},1,group,10.0.0.2,6379,1");
+    command(&mut bench.sentinel, &hello, bench.now_ms, Disk::Works);
+    bench.pass(900);
+    assert_eq!(bench.group().primary.last_down_ms, None);
+    bench.pass(100);
+    assert!(bench.group().primary.down_since.is_some());
+}
+
 // Restarts of the primary
 
 const KEYS: &str = "# Keyspace\r\ndb0:keys=1\r\n";
