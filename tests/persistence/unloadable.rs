@@ -175,6 +175,12 @@ fn commands_on_keys_that_have_expired_since_are_replayed() {
 }
 
 #[test]
+fn a_stream_id_that_only_redis_7_0_accepts_is_replayed() {
+    let text = "XADD s 1-0 f v; XADD s 9-0 f v; XDEL s 9-0; XSETID s 2-0; XADD s 3-0 f v";
+    assert_eq!(start(&commands(text), &[]).unwrap().conn().cmd("XLEN s").int(), 2);
+}
+
+#[test]
 fn maxmemory_does_not_apply_to_a_load() {
     let bytes = commands("SETRANGE large 30000000 x; SET a 1; MULTI; SET b 1; SET c 1; EXEC");
     let server = start(&bytes, &["--maxmemory", "20mb", "--replica-ignore-maxmemory", "no"]).unwrap();

@@ -256,6 +256,8 @@ pub fn xdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
 pub fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let id = parse_id(args.get(2))?;
+    // Redis 7.0 accepts an ID below a deleted one, so its replication stream and append-only files can have that.
+    let checks_deleted = !ctx.keys.is_from_primary();
     let (mut entries_added, mut max_deleted_id) = (None, Id::MIN);
     for i in (3..args.len()).step_by(2) {
         let value = args.opt(i + 1).ok_or(Error::Syntax)?;
@@ -264,7 +266,7 @@ pub fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             entries_added = Some(added);
         } else if args.is(i, "maxdeletedid") {
             max_deleted_id = parse_id(value)?;
-            if id < max_deleted_id {
+            if checks_deleted && id < max_deleted_id {
                 return Err(Error::text(
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                 ));
@@ -275,7 +277,7 @@ pub fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     let key = args.get(1);
     let log = stream_to_change(&mut ctx.keys, key)?.ok_or(Error::NoSuchKey)?.log_mut();
-    if id < log.max_deleted_id() {
+    if checks_deleted && id < log.max_deleted_id() {
         return Err(Error::text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
     }
     log.set_last_id(id, entries_added, max_deleted_id).map_err(|error| match error {
