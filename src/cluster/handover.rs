@@ -1,7 +1,7 @@
 //! Planned changes of the primary: CLUSTER FAILOVER, and the hand-over before a shutdown.
 //!
 //! No acknowledged write is lost in a manual failover: the primary pauses writes and names its final offset, the replica asks for votes only when it has
-//! reached that offset, and the primary stays paused for longer than the replica keeps trying.
+//! that offset in memory and in its append-only file, and the primary stays paused for longer than the replica keeps trying.
 //!
 //! The replica takes all slots that its primary has at the pause. So the primary first aborts its slot migrations, and
 //! waits for the outcome of any that is in its hand-over.
@@ -85,6 +85,11 @@ impl Cluster {
     /// Whether a planned failover of this primary has begun. No slot migration may reach its hand-over then.
     pub fn is_failing_over(&self) -> bool {
         self.myself().is_primary() && self.handover.manual.is_some()
+    }
+
+    /// Whether a manual failover waits for this replica's append-only file, which is then to be synced at once.
+    pub fn awaits_disk(&self) -> bool {
+        matches!(self.handover.manual, Some((Manual::CatchingUp { .. }, _)))
     }
 
     /// What a planned failover waits for. [`Event::Drained`](super::Event::Drained) answers.
@@ -179,8 +184,10 @@ impl Cluster {
         }
         let state = self.replication;
         let has_reached = |offset| state.offset >= offset && state.primary_heard_ms.is_some() && !state.is_loading;
+        // After a crash of this node, the old primary would replace its own files with what is on this disk.
+        let has_synced = |offset| state.synced_offset.is_none_or(|synced| synced >= offset);
         let next = match step {
-            Manual::CatchingUp { offset } if has_reached(offset) && !state.is_link_down => {
+            Manual::CatchingUp { offset } if has_reached(offset) && has_synced(offset) && !state.is_link_down => {
                 info!("All primary replication stream processed, manual failover can start.");
                 Manual::Ready { offset }
             }

@@ -90,6 +90,8 @@ pub struct ReplicationState {
     pub offset: u64,
     /// Of a replica: when it last heard from its primary. `None` if the link has never been up.
     pub primary_heard_ms: Option<u64>,
+    /// The offset up to which the append-only file is on disk, if there is one.
+    pub synced_offset: Option<u64>,
     pub is_loading: bool,
     /// Of a replica: it does not receive its primary's stream, so `offset` may belong to another history.
     pub is_link_down: bool,

@@ -91,3 +91,18 @@ fn a_minority_takes_no_writes_and_elects_nobody() {
     cluster.nodes[..2].iter().for_each(Node::resume);
     wait_until("writes are taken", || !alone.conn().cmd(&set).is_error());
 }
+
+#[test]
+fn a_replica_syncs_its_append_only_file_before_a_manual_failover() {
+    const VALUE_BYTES: i64 = 100_000;
+    let cluster = Cluster::start(&[Basalt(1)], &[Basalt(1)], &[("appendonly", "yes"), ("appendfsync", "no")]);
+    let replica = &cluster.nodes[1];
+    wait_until("the replica's file is complete", || {
+        let info = replica.info();
+        info.number("aof_rewrite_in_progress") + info.number("aof_rewrite_scheduled") == 0
+    });
+    assert!(!cluster.nodes[0].conn().argv(&["SET", "b", &"x".repeat(VALUE_BYTES as usize)]).is_error());
+    replica.conn().ok("CLUSTER FAILOVER");
+    wait_for_promotion(replica, "b");
+    assert!(replica.info().number("aof_buffer_length") < VALUE_BYTES);
+}

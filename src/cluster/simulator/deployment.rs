@@ -351,7 +351,15 @@ impl Deployment {
         let node = &mut self.nodes[host];
         let offset = node.log.len() as u64;
         let is_loading = node.loads_until_ms.is_some();
-        let state = ReplicationState { offset, primary_heard_ms: Some(0), is_loading, is_link_down, is_primary_empty };
+        let synced_offset = Some(node.synced as u64);
+        let state = ReplicationState {
+            offset,
+            primary_heard_ms: Some(0),
+            synced_offset,
+            is_loading,
+            is_link_down,
+            is_primary_empty,
+        };
         self.world.hosts[host].offset = offset;
         if node.reported.replace(state) != Some(state) {
             self.world.tell(host, Event::Replication(state));
@@ -359,7 +367,8 @@ impl Deployment {
     }
 
     fn confirm(&mut self, host: usize) {
-        if self.nodes[host].synced_ms + SYNC_INTERVAL_MS <= self.world.now_ms {
+        let is_due = self.nodes[host].synced_ms + SYNC_INTERVAL_MS <= self.world.now_ms;
+        if is_due || self.world.machine(host).awaits_disk() {
             (self.nodes[host].synced, self.nodes[host].synced_ms) = (self.nodes[host].log.len(), self.world.now_ms);
         }
         let copy = Some((host + SHARDS) % (2 * SHARDS)).filter(|other| *other < self.nodes.len());

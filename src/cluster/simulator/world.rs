@@ -209,7 +209,7 @@ impl World {
         let primary_heard_ms = Some(self.hosts[host].clock_ms(self.now_ms));
         let is_primary_empty = self.hosts[host].refuses_primary;
         let is_link_down = is_primary_empty;
-        let state = ReplicationState { offset, primary_heard_ms, is_loading: false, is_link_down, is_primary_empty };
+        let state = ReplicationState { offset, primary_heard_ms, is_link_down, is_primary_empty, ..Default::default() };
         self.tell(host, Event::Replication(state));
     }
 

@@ -319,6 +319,11 @@ impl Replication {
         }
     }
 
+    /// Whether a slot import or a manual failover waits for the append-only file.
+    pub(super) fn cluster_awaits_disk(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.machine.awaits_disk() || self.migrations.awaits_disk())
+    }
+
     /// The driver, after its machine has been told where replication stands.
     fn updated_cluster(&mut self) -> Option<&mut ClusterSide> {
         let is_loading = self.is_restoring() || self.replica.is_loading();
@@ -333,7 +338,9 @@ impl Replication {
         };
         let primary_heard_ms = progress.map(|(_, silent_ms)| cluster.now_ms().saturating_sub(silent_ms));
         let is_link_down = !self.replica.is_streaming();
-        let state = ReplicationState { offset, primary_heard_ms, is_loading, is_link_down, is_primary_empty };
+        let synced_offset = self.primary.machine.on_disk();
+        let state =
+            ReplicationState { offset, primary_heard_ms, synced_offset, is_loading, is_link_down, is_primary_empty };
         if state != mem::replace(&mut cluster.replication, state) {
             cluster.tell(Event::Replication(state));
         }

@@ -120,12 +120,11 @@ impl Replication {
         }
         self.answer_log_waits(io);
         let stream = self.primary.machine.stream();
+        let cluster_waits = self.cluster_awaits_disk();
         let is_done = match &mut self.files.log {
             Some(log) => {
                 let policy = match self.config.appendfsync {
-                    _ if ends || self.migrations.awaits_disk() || !self.files.log_waits.is_empty() => {
-                        AppendFsync::Always
-                    }
+                    _ if ends || cluster_waits || !self.files.log_waits.is_empty() => AppendFsync::Always,
                     AppendFsync::Everysec if saves && self.config.no_appendfsync_on_rewrite => AppendFsync::No,
                     policy => policy,
                 };
