@@ -28,6 +28,7 @@ use crate::sentinel::driver::Watcher;
 use crate::shard::growth::{self, Newcomers, Request};
 use crate::shard::{self, InProcess, Message, Shard, ShardIo, Shared, listeners};
 use crate::slots::SlotMap;
+use crate::types::quote::Quoted;
 
 /// From this many CPUs on, the replication executor has one of its own.
 const CPUS_FOR_REPLICATION: usize = 4;
@@ -182,7 +183,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
         }
     }
     if !config.unixsocket.is_empty() {
-        info!("{listens} unix {}", config.unixsocket);
+        info!("{listens} unix {}", config.unixsocket.display());
     }
     if !restores && let Err(error) = supervisor.ready("Ready to accept connections") {
         warn!("{error}");
@@ -301,8 +302,8 @@ fn renamed_commands(config: &Config) -> Result<Commands, String> {
     let mut commands = if config.sentinel.is_some() { Commands::of_sentinel() } else { Commands::of_node() };
     for (old, new) in &config.rename_command {
         commands
-            .rename(old.as_bytes(), new.as_bytes())
-            .map_err(|error| format!("rename-command \"{old}\" \"{new}\": {error}"))?;
+            .rename(old, new)
+            .map_err(|error| format!("rename-command {} {}: {error}", Quoted(old), Quoted(new)))?;
     }
     Ok(commands)
 }

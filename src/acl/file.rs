@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::limits::{MAX_FILE_BYTES, MAX_USERS};
 use super::{Compiler, DEFAULT_USER, User, Users};
@@ -18,7 +18,7 @@ pub fn load(compiler: Compiler<'_>) -> Result<Declared, String> {
     let Config { aclfile, users, .. } = compiler.config;
     match (aclfile.is_empty(), users.is_empty()) {
         (true, _) => compile(users, compiler),
-        (false, true) => compile(&read(aclfile)?, compiler),
+        (false, true) => compile(&read(Path::new(aclfile))?, compiler),
         (false, false) => {
             Err("There are both 'user' directives and an 'aclfile': declare all users in one place".into())
         }
@@ -26,9 +26,10 @@ pub fn load(compiler: Compiler<'_>) -> Result<Declared, String> {
 }
 
 /// Unlike the configuration, the ACL file knows no quotes.
-fn read(path: &str) -> Result<Vec<UserLine>, String> {
+fn read(file: &Path) -> Result<Vec<UserLine>, String> {
+    let path = file.display();
     let mut bytes = Vec::new();
-    File::open(path)
+    File::open(file)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
         .map_err(|error| format!("Error loading ACLs, opening file '{path}': {error}"))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
@@ -43,7 +44,7 @@ fn read(path: &str) -> Result<Vec<UserLine>, String> {
         match (words.next(), words.next()) {
             (None | Some([b'#', ..]), _) => {}
             (Some(b"user"), Some(name)) => {
-                let (origin, rules) = (LineOrigin::File(PathBuf::from(path)), words.map(<[u8]>::to_vec).collect());
+                let (origin, rules) = (LineOrigin::File(file.to_owned()), words.map(<[u8]>::to_vec).collect());
                 lines.push(UserLine { origin, number, name: name.to_vec(), rules, hint });
             }
             _ => {

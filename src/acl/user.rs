@@ -54,7 +54,7 @@ impl User {
 
     /// The same user with this password alone; with `nopass` if it is empty.
     pub fn with_password(&self, password: &Secret) -> User {
-        let passwords = Vec::from_iter(password.is_set().then(|| PasswordHash::of(password.expose().as_bytes())));
+        let passwords = Vec::from_iter(password.is_set().then(|| PasswordHash::of(password.expose())));
         User { takes_any_password: passwords.is_empty(), passwords, ..self.clone() }
     }
 

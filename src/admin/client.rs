@@ -186,9 +186,9 @@ impl Options {
             None => env::var_os("REDISCLI_AUTH").map(|password| password.into_encoded_bytes()),
         };
         let identity = text("cert").zip(text("key")).map(|(cert_file, key_file)| tls::Identity {
-            cert_file,
-            key_file,
-            passphrase: "",
+            cert_file: cert_file.as_ref(),
+            key_file: key_file.as_ref(),
+            passphrase: b"",
         });
         Ok(Options {
             host: text("host").cloned().unwrap_or_default(),

@@ -4,6 +4,7 @@
 //! what it belongs to. The line above is its documentation, here and for users.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -59,7 +60,7 @@ macro_rules! directives {
             /// Accepted lines that are probably mistakes, for the log.
             pub warnings: Vec<String>,
             /// `rename-command` lines in order: old name, new name (empty: the command is removed).
-            pub rename_command: Vec<(String, String)>,
+            pub rename_command: Vec<(Vec<u8>, Vec<u8>)>,
             /// `user` lines in order, as they were at the start.
             pub users: Vec<UserLine>,
             /// The lines that a rewrite puts in their place; `None` leaves them as they are.
@@ -140,7 +141,7 @@ directives! {
     /// TCP port; 0 listens on no TCP port.
     port: u16 = ("port", [], PORT, "6379", Runtime, Network),
     /// Path of a Unix socket to listen on as well; empty for none.
-    unixsocket: String = ("unixsocket", [], Kind::Text, "", Start, Network),
+    unixsocket: OsString = ("unixsocket", [], Kind::Text, "", Start, Network),
     /// Permissions of the Unix socket; 0 leaves what the umask gives.
     unixsocketperm: u32 = ("unixsocketperm", [], Kind::Octal { max: 0o777 }, "0", Start, Network),
     /// Whether, as long as no password is set, only clients of this machine are served.
@@ -179,7 +180,7 @@ directives! {
         ("enable-protected-configs", [], Kind::Choice(Permission::NAMES), "no", Start, Security),
 
     /// File with a `user` line for each user: read at the start and by ACL LOAD, written by ACL SAVE.
-    aclfile: String = ("aclfile", [], Kind::Text, "", Start, Acl),
+    aclfile: OsString = ("aclfile", [], Kind::Text, "", Start, Acl),
     /// Entries that ACL LOG keeps.
     acllog_max_len: u64 = ("acllog-max-len", [], LONG, "128", Runtime, Acl),
     /// Whether a new user or selector begins with all channels or with none.
@@ -262,7 +263,7 @@ directives! {
     /// The least important lines that are logged.
     loglevel: LogLevel = ("loglevel", [], Kind::Choice(LogLevel::NAMES), "notice", Runtime, Observability),
     /// File that the log is appended to; empty is standard output.
-    logfile: String = ("logfile", [], Kind::Text, "", Start, Observability),
+    logfile: OsString = ("logfile", [], Kind::Text, "", Start, Observability),
     /// No effect yet. Whether the logo is printed even where standard output is no terminal.
     always_show_logo: bool = ("always-show-logo", [], Kind::YesNo, "no", Start, Observability),
     /// Microseconds from which on a command is kept in the slow log; 0 keeps all, -1 none.
@@ -306,7 +307,7 @@ directives! {
     /// The service manager to tell about start and stop.
     supervised: Supervised = ("supervised", [], Kind::Choice(Supervised::NAMES), "no", Start, Process),
     /// File that holds the process id while the server runs; empty is /var/run/basalt.pid with daemonize, else none.
-    pidfile: String = ("pidfile", [], Kind::Text, "", Start, Process),
+    pidfile: OsString = ("pidfile", [], Kind::Text, "", Start, Process),
     /// Working directory.
     dir: PathBuf = ("dir", [], Kind::Directory, ".", Protected, Process),
     /// No effect yet. Whether the process title names address and mode.
@@ -327,7 +328,7 @@ directives! {
     script_max_memory: u64 = ("script-max-memory", [], Kind::Bytes { min: MIN_BUFFER_LIMIT, max: MAX_SIGNED }, "1gb", Runtime, Scripting),
 
     /// Name of the snapshot file in `dir`.
-    dbfilename: String = ("dbfilename", [], Kind::FileName, "dump.rdb", Protected, Persistence),
+    dbfilename: OsString = ("dbfilename", [], Kind::FileName, "dump.rdb", Protected, Persistence),
     /// Whether strings are compressed in snapshots and by DUMP.
     rdbcompression: bool = ("rdbcompression", [], Kind::YesNo, "yes", Runtime, Persistence),
     /// Whether snapshots carry a checksum.
@@ -347,9 +348,9 @@ directives! {
     /// Whether every write is appended to a file, from which a node that starts has everything back.
     appendonly: bool = ("appendonly", [], Kind::YesNo, "no", Runtime, Persistence),
     /// What the names of the append-only file's parts begin with.
-    appendfilename: String = ("appendfilename", [], Kind::FileName, "appendonly.aof", Start, Persistence),
+    appendfilename: OsString = ("appendfilename", [], Kind::FileName, "appendonly.aof", Start, Persistence),
     /// Folder in `dir` that they are in.
-    appenddirname: String = ("appenddirname", [], Kind::FileName, "appendonlydir", Start, Persistence),
+    appenddirname: OsString = ("appenddirname", [], Kind::FileName, "appendonlydir", Start, Persistence),
     /// When what was appended is forced to disk: everysec loses at most a second if the machine fails; always loses nothing that a client was told of; no leaves it to the kernel, for half a minute at most.
     appendfsync: AppendFsync = ("appendfsync", [], Kind::Choice(AppendFsync::NAMES), "everysec", Runtime, Persistence),
     /// Whether everysec leaves out its syncs while a snapshot is written.
@@ -370,7 +371,7 @@ directives! {
     /// Password for the primary.
     masterauth: Secret = ("masterauth", ["primaryauth"], Kind::Secret, "", Runtime, Replication),
     /// User for the primary; empty is its default user.
-    masteruser: String = ("masteruser", ["primaryuser"], Kind::Text, "", Runtime, Replication),
+    masteruser: OsString = ("masteruser", ["primaryuser"], Kind::Text, "", Runtime, Replication),
     /// Whether a replica without a link to its primary, or that takes its first snapshot, serves the data it has; else it answers with MASTERDOWN.
     replica_serve_stale_data: bool =
         ("replica-serve-stale-data", ["slave-serve-stale-data"], Kind::YesNo, "yes", Runtime, Replication),
@@ -429,21 +430,21 @@ directives! {
     /// Port for TLS connections; 0 for none. With `port 0` it is the only one.
     tls_port: u16 = ("tls-port", [], PORT, "0", Runtime, Tls),
     /// PEM file with the certificate of this server, followed by any intermediate certificates.
-    tls_cert_file: String = ("tls-cert-file", [], Kind::Text, "", Runtime, Tls),
+    tls_cert_file: OsString = ("tls-cert-file", [], Kind::Text, "", Runtime, Tls),
     /// PEM file with its private key: RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519.
-    tls_key_file: String = ("tls-key-file", [], Kind::Text, "", Runtime, Tls),
+    tls_key_file: OsString = ("tls-key-file", [], Kind::Text, "", Runtime, Tls),
     /// Passphrase of that key, if it is encrypted (PKCS#8 with AES).
     tls_key_file_pass: Secret = ("tls-key-file-pass", [], Kind::Secret, "", Runtime, Tls),
     /// Certificate for outgoing links; without it and its key, `tls-cert-file` is used.
-    tls_client_cert_file: String = ("tls-client-cert-file", [], Kind::Text, "", Runtime, Tls),
+    tls_client_cert_file: OsString = ("tls-client-cert-file", [], Kind::Text, "", Runtime, Tls),
     /// Private key of that certificate.
-    tls_client_key_file: String = ("tls-client-key-file", [], Kind::Text, "", Runtime, Tls),
+    tls_client_key_file: OsString = ("tls-client-key-file", [], Kind::Text, "", Runtime, Tls),
     /// Passphrase of that key, if it is encrypted.
     tls_client_key_file_pass: Secret = ("tls-client-key-file-pass", [], Kind::Secret, "", Runtime, Tls),
     /// PEM file with the authorities that certificates of clients and of other servers are verified with.
-    tls_ca_cert_file: String = ("tls-ca-cert-file", [], Kind::Text, "", Runtime, Tls),
+    tls_ca_cert_file: OsString = ("tls-ca-cert-file", [], Kind::Text, "", Runtime, Tls),
     /// Directory with such certificates, prepared with `openssl rehash`.
-    tls_ca_cert_dir: String = ("tls-ca-cert-dir", [], Kind::Text, "", Runtime, Tls),
+    tls_ca_cert_dir: OsString = ("tls-ca-cert-dir", [], Kind::Text, "", Runtime, Tls),
     /// Whether clients need a certificate; with optional, one that is presented must be valid.
     tls_auth_clients: TlsAuthClients =
         ("tls-auth-clients", [], Kind::Choice(TlsAuthClients::NAMES), "yes", Runtime, Tls),
@@ -474,7 +475,7 @@ directives! {
     /// Whether this node is part of a cluster.
     cluster_enabled: bool = ("cluster-enabled", [], Kind::YesNo, "no", Start, Cluster),
     /// Where the node keeps its table of the cluster, relative to `dir`. Each node needs its own.
-    cluster_config_file: String = ("cluster-config-file", [], Kind::Text, "nodes.conf", Start, Cluster),
+    cluster_config_file: OsString = ("cluster-config-file", [], Kind::Text, "nodes.conf", Start, Cluster),
     /// Port of the cluster bus; 0 is the port for clients + 10000.
     cluster_port: u16 = ("cluster-port", [], PORT, "0", Start, Cluster),
     /// Number of databases in cluster mode. More than one only if no node of the cluster is older than Valkey 9.
@@ -598,10 +599,10 @@ impl Config {
 
     /// Where the process id goes, if anywhere. `in_background`: the process has been daemonized.
     pub fn pidfile_path(&self, in_background: bool) -> Option<PathBuf> {
-        match (self.pidfile.as_str(), in_background) {
-            ("", false) => None,
-            ("", true) => Some(PathBuf::from(DEFAULT_PIDFILE)),
-            (path, _) => Some(PathBuf::from(path)),
+        match (self.pidfile.is_empty(), in_background) {
+            (true, false) => None,
+            (true, true) => Some(PathBuf::from(DEFAULT_PIDFILE)),
+            (false, _) => Some(PathBuf::from(&self.pidfile)),
         }
     }
 

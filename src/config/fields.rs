@@ -6,11 +6,13 @@
 //!
 //! Knows nothing of text: a setting has been read and checked when it comes here.
 
+use std::ffi::OsString;
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
 use super::values::Setting;
+use crate::types::byte_text;
 
 /// A typed field of `Config`, and how a setting gets in and out of it.
 pub(super) trait Field {
@@ -63,14 +65,25 @@ impl Field for String {
     }
 }
 
-impl Field for PathBuf {
+impl Field for OsString {
     fn load(&mut self, setting: &Setting) {
         let Setting::Text(text) = setting else { table_is_wrong(setting) };
-        *self = PathBuf::from(text);
+        *self = byte_text::decode_os(text);
     }
 
     fn store(&self) -> Setting {
-        Setting::Text(self.to_string_lossy().into_owned())
+        Setting::Text(byte_text::encode(self.as_encoded_bytes()))
+    }
+}
+
+impl Field for PathBuf {
+    fn load(&mut self, setting: &Setting) {
+        let Setting::Text(text) = setting else { table_is_wrong(setting) };
+        *self = byte_text::decode_os(text).into();
+    }
+
+    fn store(&self) -> Setting {
+        Setting::Text(byte_text::encode(self.as_os_str().as_encoded_bytes()))
     }
 }
 
@@ -178,11 +191,11 @@ impl Field for ShutdownWords {
 
 /// A password or the like: it cannot be printed by accident.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Secret(String);
+pub struct Secret(Vec<u8>);
 
 impl Secret {
-    pub fn new(text: &str) -> Secret {
-        Secret(text.to_owned())
+    pub fn new(bytes: &[u8]) -> Secret {
+        Secret(bytes.to_vec())
     }
 
     /// Whether there is one at all.
@@ -191,7 +204,7 @@ impl Secret {
     }
 
     /// The secret itself, for CONFIG GET and REWRITE.
-    pub fn expose(&self) -> &str {
+    pub fn expose(&self) -> &[u8] {
         &self.0
     }
 }

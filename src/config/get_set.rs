@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::directives::{Config, Origin};
 use super::table::{self, Change, Directive};
 use super::values::Reason;
+use crate::types::byte_text;
 use crate::types::glob::{self, Case};
 
 /// A directive whose value CONFIG SET has changed.
@@ -14,12 +15,12 @@ pub struct Changed {
 }
 
 /// The values of all directives whose name or alias matches one of the patterns, by name. Secrets are in clear.
-pub fn get<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(String, String)> {
+pub fn get<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(String, Vec<u8>)> {
     let named = table::all().filter(|directive| directive.has_value());
     let named = named.flat_map(|directive| directive.names().map(move |name| (name, directive)));
     let asked = |name: &str| patterns.iter().find_map(|pattern| selects(pattern.as_ref(), name));
     let found: BTreeMap<_, _> = named.filter_map(|(name, directive)| Some((name, (asked(name)?, directive)))).collect();
-    found.into_values().map(|(name, directive)| (name, directive.show(config))).collect()
+    found.into_values().map(|(name, directive)| (name, byte_text::decode(&directive.show(config)))).collect()
 }
 
 /// What the directive is called in the answer to a pattern that selects it. Without a glob character a pattern is a name, repeated as
@@ -84,11 +85,11 @@ fn failure(name: &str, reason: &str) -> String {
 }
 
 fn assign(directive: &Directive, config: &mut Config, value: &[u8]) -> Result<(), Reason> {
-    let value = std::str::from_utf8(value).map_err(|_| "argument must be valid UTF-8")?;
+    let value = byte_text::encode(value);
     let words: Vec<String> = match directive.kind.takes_several_words() {
         true if value.is_empty() => Vec::new(),
         true => value.split(' ').map(str::to_owned).collect(),
-        false => vec![value.to_owned()],
+        false => vec![value],
     };
     directive.assign(config, &words)
 }

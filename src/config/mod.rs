@@ -10,8 +10,8 @@
 //! - a directive that would switch on what Basalt does not have is refused, never ignored
 //! - secrets show in CONFIG GET and REWRITE alone
 //!
-//! Values are text: an argument that is not UTF-8 is refused. A memory size needs a digit: an empty `maxmemory`, which Redis
-//! takes as no limit, is an error.
+//! A value may be any bytes. It is parsed as text (`types::byte_text`), and paths and passwords are decoded again when
+//! they are stored in their fields.
 //!
 //! Knows nothing of connections, commands or executors. Settings are applied by whoever receives the `Config`.
 

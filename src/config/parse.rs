@@ -14,7 +14,8 @@ use super::directives::Config;
 use super::paths;
 use super::table::{self, Directive};
 use super::text;
-use super::values::{Reason, system_error};
+use super::values::{Kind, Reason, system_error};
+use crate::types::byte_text;
 use crate::types::quote::split_quoted;
 
 /// A file that includes itself ends here, not in a full stack.
@@ -271,11 +272,9 @@ impl Reader {
                     return Err(at_line(reason.into(), Some("Does a file include itself?".to_owned())));
                 }
                 self.included.extend(Path::new(path).is_relative().then_some("dir"));
-                self.files(&self.config.dir.join(path), depth + 1)
+                self.files(&self.config.dir.join(byte_text::decode_os(path)), depth + 1)
             }
-            Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_reached(&self.config.dir, path.as_ref()) => {
-                Ok(())
-            }
+            Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_reached(&self.config.dir, path) => Ok(()),
             Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && self.config.sentinel.is_some() => {
                 let line = SentinelLine { origin: origin.clone(), number, words: words.to_vec(), hint: cause };
                 if words.is_empty() {
@@ -286,15 +285,28 @@ impl Reader {
             }
             Some((name, arguments)) => {
                 self.included.extend(table::find(name).filter(|_| depth > 0).map(|directive| directive.name));
-                apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint(name)))
+                apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint(name)))?;
+                if is_size_without_digits(name, arguments) {
+                    self.config
+                        .warnings
+                        .push(format!("{origin}:{number}: The value of '{name}' has no number and counts as 0."));
+                }
+                Ok(())
             }
         }
     }
 }
 
+/// Whether a size is empty or only a unit, as when a script has filled in a variable that is not set.
+fn is_size_without_digits(name: &str, arguments: &[String]) -> bool {
+    table::find(name).is_some_and(|directive| matches!(directive.kind, Kind::Bytes { .. }))
+        && !arguments.concat().contains(|character: char| character.is_ascii_digit())
+}
+
 /// Whether a relative `dir` names the current one. That is the case after CONFIG REWRITE has written the result of
 /// `--dir data` to the file: the same option at the next start must not look for `data/data`.
-fn is_reached(current: &Path, dir: &Path) -> bool {
+fn is_reached(current: &Path, dir: &str) -> bool {
+    let dir = PathBuf::from(byte_text::decode_os(dir));
     let names: PathBuf = dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
     dir.is_relative() && current.ends_with(names) && !current.join(dir).exists()
 }
@@ -315,11 +327,10 @@ fn read_bounded(input: &mut dyn Read) -> Result<Vec<u8>, Option<io::Error>> {
     Ok(text)
 }
 
-/// The words of a line; values are text, so escapes must not give anything but UTF-8.
+/// The words of a line, encoded by [`byte_text`].
 pub(super) fn words_of(line: &[u8]) -> Result<Vec<String>, Reason> {
     let words = split_quoted(line).ok_or("Unbalanced quotes in configuration line")?;
-    let text = |word| String::from_utf8(word).map_err(|_| "argument must be valid UTF-8".into());
-    words.into_iter().map(text).collect()
+    Ok(words.iter().map(|word| byte_text::encode(word)).collect())
 }
 
 /// The line as it may be shown: a directive that holds a secret, even if misspelled, without its value.
@@ -365,7 +376,7 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
     }
     match (directive.name, arguments) {
         ("rename-command", [old, new]) => {
-            config.rename_command.push((old.clone(), new.clone()));
+            config.rename_command.push((byte_text::decode(old), byte_text::decode(new)));
             Ok(())
         }
         ("list-max-ziplist-entries" | "list-max-ziplist-value" | "lua-replicate-commands", [_]) => Ok(()),

@@ -6,6 +6,7 @@
 use super::absent;
 use super::directives::{self, Config};
 use super::values::{Kind, Reason, Setting};
+use crate::types::byte_text;
 use crate::types::quote::quote;
 
 /// When a directive may change.
@@ -179,6 +180,10 @@ impl Directive {
     pub(super) fn assign(&self, config: &mut Config, words: &[String]) -> Result<(), Reason> {
         let setting = self.kind.read(words, Some(&self.value(config)))?;
         self.check_off(&setting)?;
+        // As in Redis, only the snapshot may have no name. It can then be neither loaded nor saved.
+        if matches!(self.kind, Kind::FileName) && self.name != "dbfilename" && words.concat().is_empty() {
+            return Err(format!("{} can't be empty", self.name).into());
+        }
         match self.slot {
             Slot::Field { load, .. } => load(config, &setting),
             Slot::Kept | Slot::Off(_) => {
@@ -211,8 +216,8 @@ impl Directive {
     /// The value that it has when nothing is said.
     pub fn default_value(&self) -> Setting {
         if let Kind::Directory = self.kind {
-            let current = std::env::current_dir().ok().and_then(|path| path.into_os_string().into_string().ok());
-            return Setting::Text(current.unwrap_or_else(|| ".".to_owned()));
+            let current = std::env::current_dir().unwrap_or_else(|_| ".".into());
+            return Setting::Text(byte_text::encode(current.as_os_str().as_encoded_bytes()));
         }
         let words: Vec<String> = match self.kind.takes_several_words() {
             true => self.default.split_whitespace().map(str::to_owned).collect(),

@@ -64,7 +64,7 @@ fn files_are_checked_by_command_or_by_the_name_of_the_binary() {
 fn value(config: &Config, name: &str) -> String {
     let found = get(config, &[name]);
     assert_eq!(found.len(), 1, "{name}");
-    found[0].1.clone()
+    String::from_utf8(found[0].1.clone()).unwrap()
 }
 
 #[test]
@@ -152,6 +152,7 @@ fn values_are_read_as_redis_reads_them() {
         ("maxmemory 1Kb", "maxmemory", "1024"),
         ("maxmemory 2m\nMAXMEMORY 3b", "maxmemory", "3"),
         ("maxmemory 99999999999999999999gb", "maxmemory", "18446744073709551615"),
+        ("maxmemory 1gb\nmaxmemory \"\"", "maxmemory", "0"),
         ("hz 0", "hz", "1"),
         ("hz 1000", "hz", "500"),
         ("maxmemory-policy ALLKEYS-LRU", "maxmemory-policy", "allkeys-lru"),
@@ -210,7 +211,6 @@ fn errors_name_place_and_reason() {
         ("maxmemory 10%", "argument must be a memory value"),
         ("maxmemory -1", "argument must be a memory value"),
         ("maxmemory 1.5gb", "argument must be a memory value"),
-        ("maxmemory \"\"", "argument must be a memory value"),
         (
             "maxmemory-policy x",
             "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
@@ -247,7 +247,6 @@ fn errors_name_place_and_reason() {
         ("repl-timeout 0", "argument must be between 1 and 2147483647 inclusive"),
         ("repl-diskless-load yes", "argument(s) must be one of the following: disabled, on-empty-db, swapdb"),
         ("shutdown-on-sigint save nosave", "shutdown options SAVE and NOSAVE can't be used simultaneously"),
-        ("syslog-ident \"\\xff\"", "argument must be valid UTF-8"),
     ];
     for (line, reason) in cases {
         let error = read(&format!("# head\n\n{line}\nport 1\n")).expect_err(line);
@@ -299,7 +298,7 @@ fn errors_and_debug_output_hide_secrets() {
     let config = read("user a >s3cret\nrequirepass s3cret\nmasterauth s3cret\ntls-key-file-pass s3cret").unwrap();
     assert!(!format!("{config:?}").contains("s3cret"));
     assert_eq!(value(&config, "masterauth"), "s3cret");
-    assert_eq!(config.requirepass.expose(), "s3cret");
+    assert_eq!(config.requirepass.expose(), b"s3cret");
 }
 
 #[test]
@@ -345,9 +344,9 @@ fn the_command_line_follows_redis() {
     assert_eq!(config.file, None);
 
     let config = start(&["--requirepass", "--dashes", "--save", "--appendonly", "no", "--save", "", "--save"]).unwrap();
-    assert_eq!(config.requirepass.expose(), "--dashes");
+    assert_eq!(config.requirepass.expose(), b"--dashes");
     let config = start(&["--rename-command", "FLUSHALL", "", "--proc-title-template", "a {port} \"b\""]).unwrap();
-    assert_eq!(config.rename_command, [("FLUSHALL".to_owned(), String::new())]);
+    assert_eq!(config.rename_command, [(b"FLUSHALL".to_vec(), Vec::new())]);
     assert_eq!(config.proc_title_template, "a {port} \"b\"");
 
     for (args, reason) in [
@@ -412,7 +411,7 @@ fn set_changes_all_or_nothing() {
             .unwrap();
     let pubsub = OutputLimit { hard_bytes: 1, soft_bytes: 2, soft_seconds: 3 };
     assert_eq!(new.client_output_buffer_limit, OutputLimits { pubsub, ..config.client_output_buffer_limit });
-    assert_eq!(new.requirepass.expose(), "a b");
+    assert_eq!(new.requirepass.expose(), b"a b");
 }
 
 #[test]

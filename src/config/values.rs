@@ -14,6 +14,7 @@ use super::events::KeyspaceEvents;
 use super::fields::{OutputLimit, OutputLimits, Secret};
 use super::names::Name;
 use super::template;
+use crate::types::byte_text::{decode, decode_os, encode};
 use crate::types::numbers::{parse_i64, parse_memory};
 use crate::types::quote::{quote, quote_if_needed};
 
@@ -118,16 +119,14 @@ impl Kind {
             }
             Kind::Name(name) => name.check(word).map(|()| Setting::Text(word.to_owned())).map_err(Reason::from),
             Kind::IpAddress => Ok(Setting::Text(word.to_owned())),
-            Kind::FileName if word.is_empty() || word.contains('/') => {
-                Err("dbfilename can't be a path, just a filename".into())
-            }
+            Kind::FileName if word.contains('/') => Err("dbfilename can't be a path, just a filename".into()),
             Kind::FileName => Ok(Setting::Text(word.to_owned())),
             Kind::Directory => read_directory(word, current),
             Kind::TitleTemplate if word.is_empty() || !template::is_valid(word) => {
                 Err("template format is invalid or contains unknown variables".into())
             }
             Kind::TitleTemplate => Ok(Setting::Text(word.to_owned())),
-            Kind::Secret => Ok(Setting::Secret(Secret::new(word))),
+            Kind::Secret => Ok(Setting::Secret(Secret::new(&decode(word)))),
             Kind::KeyspaceEvents => match KeyspaceEvents::parse(word) {
                 Some(events) => Ok(Setting::Text(events.letters())),
                 None => Err(format!("Invalid event class character. Use '{KEYSPACE_EVENT_CLASSES}'.").into()),
@@ -167,7 +166,7 @@ impl Kind {
             (_, Setting::Number(number)) => number.to_string(),
             (_, Setting::Choice(name)) => (*name).to_owned(),
             (_, Setting::Text(text)) => text.clone(),
-            (_, Setting::Secret(secret)) => secret.expose().to_owned(),
+            (_, Setting::Secret(secret)) => encode(secret.expose()),
             (_, Setting::Words(words)) => words.join(" "),
             (_, Setting::Limits(limits)) => limits.show("slave", |bytes| bytes.to_string()).join(" "),
         }
@@ -179,13 +178,13 @@ impl Kind {
             (Kind::Bytes { .. }, Setting::Number(number)) => {
                 vec![u64::try_from(*number).map_or_else(|_| number.to_string(), write_bytes)]
             }
-            (_, Setting::Text(text)) => vec![quote(text.as_bytes())],
-            (_, Setting::Secret(secret)) => vec![quote(secret.expose().as_bytes())],
+            (_, Setting::Text(text)) => vec![quote(&decode(text))],
+            (_, Setting::Secret(secret)) => vec![quote(secret.expose())],
             (Kind::Master, Setting::Words(words)) if words.is_empty() => vec!["no one".to_owned()],
             (_, Setting::Words(words)) if words.is_empty() => vec![quote(b"")],
             (Kind::SavePoints, Setting::Words(words)) => words.chunks(2).map(|point| point.join(" ")).collect(),
             (_, Setting::Words(words)) => {
-                vec![words.iter().map(|word| quote_if_needed(word.as_bytes())).collect::<Vec<_>>().join(" ")]
+                vec![words.iter().map(|word| quote_if_needed(&decode(word))).collect::<Vec<_>>().join(" ")]
             }
             (_, Setting::Limits(limits)) => limits.show("replica", write_bytes),
             _ => vec![self.show(setting)],
@@ -306,15 +305,14 @@ fn read_choices(words: &[String], names: &'static [&'static str]) -> Result<Sett
 /// Redis changes its working directory at once, so a relative path is relative to the directory named last.
 fn read_directory(word: &str, current: Option<&Setting>) -> Result<Setting, Reason> {
     let base = match current {
-        Some(Setting::Text(directory)) => Path::new(directory),
-        _ => Path::new("."),
+        Some(Setting::Text(directory)) => decode_os(directory),
+        _ => ".".into(),
     };
-    let path = base.join(word).canonicalize().map_err(|error| system_error(&error))?;
+    let path = Path::new(&base).join(decode_os(word)).canonicalize().map_err(|error| system_error(&error))?;
     if !path.is_dir() {
         return Err("Not a directory".into());
     }
-    let text = path.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8")?;
-    Ok(Setting::Text(text))
+    Ok(Setting::Text(encode(path.as_os_str().as_encoded_bytes())))
 }
 
 /// What the kernel says, without Rust's error number behind it.

@@ -18,6 +18,7 @@
 //!
 //! Knows nothing of what is logged.
 
+use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -89,10 +90,10 @@ static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
 /// Sends the events of all threads to `logfile`, or to standard output when that is empty. Once a process, and after
 /// daemonizing, which closes standard output.
-pub fn init(level: LogLevel, logfile: &str) -> Result<(), LogError> {
-    let sink = match logfile {
-        "" => Sink::Stdout,
-        path => Sink::File(Mutex::new(LogFile::open(Path::new(path))?)),
+pub fn init(level: LogLevel, logfile: &OsStr) -> Result<(), LogError> {
+    let sink = match logfile.is_empty() {
+        true => Sink::Stdout,
+        false => Sink::File(Mutex::new(LogFile::open(Path::new(logfile))?)),
     };
     let (filter, handle) = reload::Layer::new(filter(level));
     let lines = tracing_subscriber::fmt::layer().event_format(RedisLine).with_ansi(false).with_writer(sink);

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 use super::append_only::new_base_name;
 use super::lock::{self, Lock};
 use super::snapshot_file::TEMPORARY_PREFIX;
+use crate::types::byte_text;
 
 /// Removes unfinished snapshots from `folder`. `killed_pid` is that of a Basalt that died with its files there: older
 /// releases named temporary files as Redis does.
@@ -35,9 +36,9 @@ pub fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
 
 /// Removes the unfinished base from an append-only folder that this node does not open.
 pub fn remove_base(folder: &str, file: &str) {
-    let base = new_base_name(folder, file);
+    let base = byte_text::decode_os(&new_base_name(folder, file));
     if Path::new(&base).exists()
-        && let Ok(_lock) = Lock::take(Path::new(folder))
+        && let Ok(_lock) = Lock::take(Path::new(&byte_text::decode_os(folder)))
     {
         remove(Path::new(&base));
     }

@@ -5,6 +5,7 @@
 
 use std::fmt::{self, Write};
 
+use crate::types::byte_text;
 use crate::types::quote::{quote, split_quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,17 +63,17 @@ impl Manifest {
         let (pairs, []) = words.as_chunks() else { return Err("a name without a value") };
         let value = |key: &str| {
             let found = pairs.iter().find(|[name, _]| name.eq_ignore_ascii_case(key.as_bytes()));
-            found.and_then(|[_, value]| str::from_utf8(value).ok())
+            found.map(|[_, value]| byte_text::encode(value))
         };
-        let name = value("file").ok_or("no 'file', or one that is not UTF-8")?;
-        if matches!(name, "" | "." | "..") || name.contains('/') {
+        let name = value("file").ok_or("no 'file'")?;
+        if matches!(name.as_str(), "" | "." | "..") || name.contains('/') {
             return Err("'file' must be a file in the folder of the manifest");
         }
         let sequence: u64 =
             value("seq").and_then(|digits| digits.parse().ok()).ok_or("no 'seq', or one that is no number")?;
         i64::try_from(sequence).map_err(|_| "'seq' is too large")?;
-        let entry = Entry { name: name.to_owned(), sequence };
-        match value("type") {
+        let entry = Entry { name, sequence };
+        match value("type").as_deref() {
             Some("b") if self.base.is_some() => return Err("a second base (type b)"),
             Some("b") => self.base = Some(entry),
             Some("h") => self.history.push(entry),
@@ -92,7 +93,7 @@ impl Manifest {
         for (entry, kind) in lists.iter().flat_map(|(list, kind)| list.iter().map(move |entry| (entry, kind))) {
             let is_plain =
                 entry.name.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\'));
-            let name = if is_plain { entry.name.clone() } else { quote(entry.name.as_bytes()) };
+            let name = if is_plain { entry.name.clone() } else { quote(&byte_text::decode(&entry.name)) };
             // Writing to a string cannot fail.
             let _ = writeln!(text, "file {name} seq {} type {kind}", entry.sequence);
         }

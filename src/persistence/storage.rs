@@ -2,11 +2,14 @@
 //!
 //! Names are relative to one folder, the node's `dir`, and have their parts divided by `/`. What was done is seen at once, and on disk once the file, for
 //! names the folder, was synced.
+//! Bytes of a name that are not UTF-8 are encoded by [`byte_text`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+use crate::types::byte_text;
 
 /// Permissions, less those that the umask takes away: Redis's.
 pub const FILE_MODE: u32 = 0o644;
@@ -41,7 +44,7 @@ pub trait Storage {
     fn create_folder(&self, name: &str) -> io::Result<()>;
     /// The names in a folder are on disk. `""` is the one that all names are relative to.
     fn sync_folder(&self, name: &str) -> io::Result<()>;
-    /// The names in a folder that can be names here; none if it is not there.
+    /// The names in a folder; none if it is not there.
     fn list(&self, folder: &str) -> io::Result<Vec<String>>;
 
     /// Where a file is for the rest of the process.
@@ -123,12 +126,12 @@ impl Storage for Disk {
         };
         let mut names = Vec::new();
         for entry in entries {
-            names.extend(entry?.file_name().into_string().ok());
+            names.push(byte_text::encode(entry?.file_name().as_encoded_bytes()));
         }
         Ok(names)
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.folder.join(byte_text::decode_os(name))
     }
 }

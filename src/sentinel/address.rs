@@ -31,6 +31,8 @@ impl Address {
 #[derive(Debug, Default)]
 pub struct Names {
     known: BTreeMap<String, IpAddr>,
+    /// An address has changed since [`Names::take_changed`] was called.
+    changed: bool,
     /// `resolve-hostnames`: names may be given in place of addresses.
     pub resolve: bool,
     /// `announce-hostnames`: others are told names, where there is one.
@@ -40,8 +42,13 @@ pub struct Names {
 impl Names {
     pub fn learn(&mut self, name: &str, ip: IpAddr) {
         if name.parse::<IpAddr>().is_err() {
-            self.known.insert(name.to_ascii_lowercase(), ip);
+            self.changed |= self.known.insert(name.to_ascii_lowercase(), ip) != Some(ip);
         }
+    }
+
+    /// Whether a name has got a new address since the last call. The saved state holds these addresses.
+    pub fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.changed)
     }
 
     pub fn forget(&mut self, name: &str) {
@@ -114,6 +121,16 @@ mod tests {
         names.announce = true;
         assert_eq!(names.place(&address), "cache-1:6379");
         assert_eq!(names.place(&Address::new("::1", 7)), "[::1]:7");
+    }
+
+    #[test]
+    fn only_a_new_address_is_a_change() {
+        let mut names = Names::default();
+        let changes = ["10.0.0.1", "10.0.0.1", "10.0.0.2"].map(|ip| {
+            names.learn("cache-1", ip.parse().unwrap());
+            names.take_changed()
+        });
+        assert_eq!(changes, [true, false, true]);
     }
 
     #[test]

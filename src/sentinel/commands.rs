@@ -12,6 +12,7 @@ use super::planned::Request;
 use super::{Crashes, Level, Sentinel};
 use crate::commands::Error;
 use crate::resp::{Args, Writer};
+use crate::types::byte_text;
 use crate::types::glob::{self, Case};
 use crate::types::numbers::parse_i64;
 
@@ -31,8 +32,8 @@ pub enum Answered {
     },
 }
 
-fn word<'a>(args: &Args<'a>, i: usize) -> std::borrow::Cow<'a, str> {
-    String::from_utf8_lossy(args.opt(i).unwrap_or_default())
+fn word(args: &Args<'_>, i: usize) -> String {
+    byte_text::encode(args.opt(i).unwrap_or_default())
 }
 
 impl Sentinel {
@@ -77,7 +78,7 @@ impl Sentinel {
         if args.is(0, "publish") {
             return self.take_hello(args, out);
         }
-        let name = word(args, 2).into_owned();
+        let name = word(args, 2);
         match word(args, 1).to_ascii_lowercase().as_str() {
             "primaries" | "masters" => {
                 out.array(self.groups.len());
@@ -186,7 +187,8 @@ impl Sentinel {
 
     /// Forgets the replicas and Sentinels of all groups whose names match; how many there are.
     fn reset(&mut self, pattern: &[u8]) -> usize {
-        let matching = self.groups.keys().filter(|name| glob::matches(pattern, name.as_bytes(), Case::Sensitive));
+        let matching =
+            self.groups.keys().filter(|name| glob::matches(pattern, &byte_text::decode(name), Case::Sensitive));
         let names: Vec<String> = matching.cloned().collect();
         for name in &names {
             self.with_group(name, |sentinel, group| {
@@ -292,7 +294,7 @@ impl Sentinel {
         out.map(fields.len());
         for (name, value) in fields {
             out.bulk_str(name);
-            out.bulk_str(&value);
+            out.bulk(&byte_text::decode(&value));
         }
     }
 
@@ -366,7 +368,7 @@ impl Sentinel {
         let groups = || self.groups.values().filter(|group| asked.iter().any(|name| *name == group.name));
         out.array(2 * groups().count());
         for group in groups() {
-            out.bulk_str(&group.name);
+            out.bulk(&byte_text::decode(&group.name));
             out.array(group.replicas.len() + 1);
             for node in std::iter::once(&group.primary).chain(group.replicas.values()) {
                 out.array(2);
@@ -412,7 +414,7 @@ impl Sentinel {
         out.array(2);
         out.bulk_str("sentinel");
         out.array(self.groups.len());
-        self.groups.keys().for_each(|name| out.bulk_str(name));
+        self.groups.keys().for_each(|name| out.bulk(&byte_text::decode(name)));
     }
 
     /// The section of INFO.

@@ -9,6 +9,8 @@ use super::instance::{Instance, Kind};
 use super::link::Owner;
 use super::periods::{MAX_PERIOD_MS, Periods};
 use super::{Identity, Sentinel};
+use crate::types::byte_text;
+use crate::types::quote::{quote, quote_if_needed};
 
 const ID_LENGTH: usize = 40;
 /// The longest name or value that is taken: all of them have to fit in the configuration file.
@@ -54,6 +56,10 @@ fn yes_or_no(value: &str) -> Option<bool> {
 
 fn some(value: &str) -> Option<String> {
     (!value.is_empty()).then(|| value.to_owned())
+}
+
+fn quoted(value: &str) -> String {
+    quote(&byte_text::decode(value))
 }
 
 fn time(value: &str) -> Result<u64, String> {
@@ -224,7 +230,7 @@ impl Sentinel {
             lines.push("deny-scripts-reconfig no".to_owned());
         }
         // Also after it was switched off, while a primary is saved by its name: the file would not load.
-        let is_named = |group: &Group| !self.names.may_be(&self.names.shown(&group.current().address));
+        let is_named = |group: &Group| !self.names.may_be(&group.current().address.host);
         if self.names.resolve || self.groups.values().any(|group| is_named(group)) {
             lines.push("resolve-hostnames yes".to_owned());
         }
@@ -240,24 +246,24 @@ impl Sentinel {
             );
         }
         lines.push(format!("current-epoch {}", self.epoch));
-        let word = |value: &str| crate::types::quote::quote(value.as_bytes());
-        lines.extend(announce_ip.as_ref().map(|ip| format!("announce-ip {}", word(ip))));
+        lines.extend(announce_ip.as_ref().map(|ip| format!("announce-ip {}", quoted(ip))));
         lines.extend(announce_port.map(|port| format!("announce-port {port}")));
-        lines.extend(sentinel_user.as_ref().map(|user| format!("sentinel-user {}", word(user))));
-        lines.extend(sentinel_pass.as_ref().map(|password| format!("sentinel-pass {}", word(password))));
+        lines.extend(sentinel_user.as_ref().map(|user| format!("sentinel-user {}", quoted(user))));
+        lines.extend(sentinel_pass.as_ref().map(|password| format!("sentinel-pass {}", quoted(password))));
         lines.into_iter().map(|line| format!("sentinel {line}")).collect()
     }
 
     fn group_directives(&self, lines: &mut Vec<String>, group: &Group, down_after_ms: u64, timeout_ms: u64) {
-        let Group { name, settings, .. } = group;
+        let (name, settings) = (quote_if_needed(&byte_text::decode(&group.name)), &group.settings);
         let current = &group.current().address;
         let host = |address: &Address| self.names.shown(address);
-        lines.push(format!("monitor {name} {} {} {}", host(current), current.port, settings.quorum));
+        // A primary that was given by its name is saved by its name, so that it is looked up again after a restart.
+        lines.push(format!("monitor {name} {} {} {}", current.host, current.port, settings.quorum));
         let mut say = |directive: &str, value: Option<String>| {
             lines.extend(value.map(|value| format!("{directive} {name} {value}")));
         };
         let unless = |value: u64, default: u64| (value != default).then(|| value.to_string());
-        let word = |value: &Option<String>| value.as_ref().map(|value| crate::types::quote::quote(value.as_bytes()));
+        let word = |value: &Option<String>| value.as_deref().map(quoted);
         say("down-after-milliseconds", unless(settings.down_after_ms, down_after_ms));
         say("refused-after-milliseconds", settings.refused_after_ms.map(|ms| ms.to_string()));
         say("failover-timeout", unless(settings.failover_timeout_ms, timeout_ms));
@@ -280,7 +286,7 @@ impl Sentinel {
             say("known-sentinel", Some(format!("{} {} {id}", host(address), address.port)));
         }
         for (old, new) in &settings.renamed {
-            let [old, new] = [old, new].map(|word| crate::types::quote::quote(word.as_bytes()));
+            let [old, new] = [old, new].map(|word| quoted(word));
             say("rename-command", Some(format!("{old} {new}")));
         }
     }
@@ -327,5 +333,6 @@ fn unknown() -> String {
 
 fn is_executable(path: &str) -> bool {
     use std::os::unix::fs::PermissionsExt;
-    std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    std::fs::metadata(byte_text::decode_os(path))
+        .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }

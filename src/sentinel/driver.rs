@@ -27,6 +27,7 @@ use crate::runtime::{Core, Event as SocketEvent, ExecutorId, Service, SocketId};
 use crate::shard::control::Control;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
+use crate::types::byte_text;
 
 const SIGNALS: u32 = 0;
 const LINKS: u32 = 1;
@@ -78,7 +79,7 @@ pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     machine.log_level = config.loglevel;
     let identity = &mut machine.identity;
     identity.port = config.replication_port();
-    identity.requirepass = config.requirepass.is_set().then(|| config.requirepass.expose().to_owned());
+    identity.requirepass = config.requirepass.is_set().then(|| byte_text::encode(config.requirepass.expose()));
     if identity.id.is_empty() {
         identity.id = random_hex();
     }
@@ -339,7 +340,12 @@ impl Watcher {
 
     fn run_script(&mut self, job: u64, words: &[String]) {
         let Some((path, arguments)) = words.split_first() else { return };
-        match with_default_signals(&mut Command::new(path)).args(arguments).stdin(Stdio::null()).spawn() {
+        let arguments = arguments.iter().map(|word| byte_text::decode_os(word));
+        match with_default_signals(&mut Command::new(byte_text::decode_os(path)))
+            .args(arguments)
+            .stdin(Stdio::null())
+            .spawn()
+        {
             Ok(child) => {
                 self.machine.script_started(job, child.id());
                 self.scripts.insert(job, child);
@@ -382,7 +388,7 @@ impl Watcher {
             }
             Control::Configure { config, answer } => {
                 self.machine.identity.requirepass =
-                    config.requirepass.is_set().then(|| config.requirepass.expose().to_owned());
+                    config.requirepass.is_set().then(|| byte_text::encode(config.requirepass.expose()));
                 self.config = config;
                 answer.send(io, ());
             }

@@ -45,6 +45,7 @@ use tracing::{debug, info, warn};
 use crate::config::LogLevel;
 use crate::keyspace::Dice;
 use crate::resp::write_command;
+use crate::types::byte_text;
 use address::{Address, Names};
 use group::{Group, Settings};
 use instance::{Instance, Kind};
@@ -268,7 +269,7 @@ impl Sentinel {
 
     /// Whether [`Sentinel::directives`] are to be written down before anybody hears of what has happened. [`Sentinel::saved`] is to be told how that went.
     pub fn take_unsaved(&mut self) -> bool {
-        std::mem::take(&mut self.unsaved)
+        std::mem::take(&mut self.unsaved) | self.names.take_changed()
     }
 
     /// When to send [`Event::Woken`].
@@ -442,6 +443,7 @@ impl Sentinel {
 
 fn send(link: LinkId, line: Line, words: &[&str]) -> Action {
     let mut bytes = Vec::new();
-    write_command(&mut bytes, words.len(), words.iter().map(|word| word.as_bytes()));
+    let words: Vec<Vec<u8>> = words.iter().map(|word| byte_text::decode(word)).collect();
+    write_command(&mut bytes, words.len(), words.iter().map(Vec::as_slice));
     Action::Send { link, line, bytes }
 }

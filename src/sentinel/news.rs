@@ -9,6 +9,7 @@ use super::instance::{Instance, Kind, Moving};
 use super::link::{Asked, Line, LinkId, Owner};
 use super::{Action, Level, Sentinel};
 use crate::resp::reply::Reply;
+use crate::types::byte_text;
 
 /// A node that says it is a primary, and is not, may know better for so many periods of hello messages.
 const HELLO_PERIODS: u64 = 4;
@@ -377,10 +378,10 @@ impl Sentinel {
     /// Something came on a connection that listens to hello messages.
     fn on_message(&mut self, reply: &Reply) {
         let Reply::Array(parts) = reply else { return };
-        if let [kind, channel, message] = &parts[..]
+        if let [kind, channel, Reply::Bulk(message)] = &parts[..]
             && kind.text() == Some("message")
             && channel.text() == Some(CHANNEL)
-            && let Some(hello) = message.text().and_then(Hello::parse)
+            && let Some(hello) = Hello::parse(&byte_text::encode(message))
         {
             self.on_hello(&hello);
         }

@@ -9,6 +9,7 @@ use crate::commands::Error;
 use crate::config::LogLevel;
 use crate::observe::logging;
 use crate::resp::{Args, Writer};
+use crate::types::byte_text;
 use crate::types::glob::{self, Case};
 
 const SCRIPTS_DENIED: Error = Error::text(
@@ -28,7 +29,7 @@ const GLOBAL: [&str; 7] = [
 ];
 
 fn words(args: &Args<'_>, from: usize) -> Vec<String> {
-    args.iter_from(from).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
+    args.iter_from(from).map(byte_text::encode).collect()
 }
 
 impl Sentinel {
@@ -97,7 +98,7 @@ impl Sentinel {
             out.map(wanted.len());
             for name in wanted {
                 out.bulk_str(name);
-                out.bulk_str(&self.global(name));
+                out.bulk(&byte_text::decode(&self.global(name)));
             }
             return Ok(Answered::Written);
         }

@@ -12,6 +12,7 @@ use tracing::{info, warn};
 
 use super::directives::is_of_group;
 use crate::config::{self, Config, LineOrigin, SentinelLine};
+use crate::types::byte_text;
 use crate::types::quote::split_quoted;
 
 const HEAD: &str = "# What this Sentinel has to remember. It is written by itself; do not edit it while it runs.";
@@ -33,7 +34,7 @@ impl Store {
     pub fn open(config: &Config, lines: &[SentinelLine]) -> Result<(Store, Vec<Vec<String>>), String> {
         let configured = without_copies(config.file.as_deref(), lines);
         let path = configured.iter().rev().find_map(|words| match &words[..] {
-            [name, path] if name.eq_ignore_ascii_case("state-file") => Some(PathBuf::from(path)),
+            [name, path] if name.eq_ignore_ascii_case("state-file") => Some(PathBuf::from(byte_text::decode_os(path))),
             _ => None,
         });
         let Some(path) = path else {
@@ -148,7 +149,7 @@ fn words(line: &str) -> Option<Vec<String>> {
         return None;
     }
     let words = split_quoted(line.as_bytes())?;
-    let mut words = words.into_iter().map(|word| String::from_utf8_lossy(&word).into_owned());
+    let mut words = words.into_iter().map(|word| byte_text::encode(&word));
     words.next().filter(|first| first == "sentinel")?;
     Some(words.collect()).filter(|words: &Vec<String>| !words.is_empty())
 }

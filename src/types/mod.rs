@@ -7,6 +7,7 @@
 //! Knows nothing of keys, commands, replies or configuration.
 
 pub mod bits;
+pub mod byte_text;
 pub mod dice;
 pub mod dict;
 pub mod extendible;

@@ -104,7 +104,7 @@ fn double_from_parts(mantissa: u64, exponent: i32) -> f64 {
 }
 
 /// A number of bytes as `redis.conf` writes it: `100`, `1k` (1000), `1kb` (1024), `m`, `mb`, `g`, `gb`, `b`; case ignored. What does
-/// not fit is the largest number. Unlike Redis, a size without a digit is refused: it would mean 0, for `maxmemory` no limit at all.
+/// not fit is the largest number. As in Redis, a size without a digit is 0.
 pub fn parse_memory(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (number, unit) = text.split_at(digits);
@@ -118,9 +118,6 @@ pub fn parse_memory(text: &[u8]) -> Option<u64> {
         b"gb" => 1 << 30,
         _ => return None,
     };
-    if number.is_empty() {
-        return None;
-    }
     let add = |value: u64, byte: &u8| value.saturating_mul(10).saturating_add(u64::from(byte - b'0'));
     Some(number.iter().fold(0, add).saturating_mul(factor))
 }
@@ -277,8 +274,8 @@ mod tests {
             ("18446744073709551616", Some(u64::MAX)),
             ("99999999999999999999999", Some(u64::MAX)),
             ("18446744073709551615k", Some(u64::MAX)),
-            ("", None),
-            ("kb", None),
+            ("", Some(0)),
+            ("kb", Some(0)),
             ("-1", None),
             ("+1", None),
             ("1 kb", None),

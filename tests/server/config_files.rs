@@ -1,14 +1,16 @@
 //! Configuration and ACL files as people save them, and CONFIG REWRITE over several restarts.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crate::common::server::TempDir;
-use crate::common::{Launch, Server, config, free_port};
+use crate::common::{Launch, Server, config, free_port, info_field, info_number, wait_until};
 
 /// A folder with `node.conf` in it, from which a node can be started repeatedly.
 struct Installation {
@@ -195,4 +197,78 @@ fn a_sentinel_keeps_its_state_when_only_its_file_is_writable() {
     set_mode(0o755);
     assert_eq!(sentinel.conn().cmd("SENTINEL MYID"), id);
     assert_eq!(sentinel.conn().cmd("SENTINEL MASTERS").items().len(), 1);
+}
+
+const LATIN1: &[u8] = b"caf\xe9";
+
+#[test]
+fn passwords_and_file_names_need_not_be_utf8() {
+    let named = |suffix: &str| OsString::from_vec([LATIN1, suffix.as_bytes()].concat());
+    let installation = Installation::new(
+        b"dir caf\xe9\nrequirepass caf\xe9\nmasterauth \"\\xff\\x00\"\nlogfile caf\xe9.log\ndbfilename caf\xe9.rdb\n\
+          appendonly yes\nappenddirname caf\xe9.d\nappendfilename caf\xe9.aof\nrename-command GET caf\xe9\n",
+    );
+    let dir = installation.dir.path().join(named(""));
+    fs::create_dir(&dir).unwrap();
+    for round in 1..=2 {
+        let mut server = installation.launch(&[]).start();
+        let mut conn = server.conn();
+        assert_eq!(conn.argv(&[b"AUTH", LATIN1]).text(), "OK");
+        wait_until("the data is loaded", || info_number(&mut conn, "loading") == 0);
+        assert_eq!(conn.cmd("INCR counter").int(), round);
+        assert_eq!(conn.argv(&[LATIN1, b"counter"]).text(), round.to_string());
+        assert_eq!(conn.cmd("CONFIG GET masterauth").items()[1].bytes(), b"\xff\x00");
+        conn.ok("CONFIG REWRITE");
+        assert!(server.stop().success());
+    }
+    for file in [named(".log").into(), named(".rdb").into(), Path::new(&named(".d")).join(named(".aof.manifest"))] {
+        assert!(dir.join::<&PathBuf>(&file).is_file(), "{file:?}");
+    }
+}
+
+#[test]
+fn a_replica_and_a_sentinel_log_in_with_a_password_that_is_not_utf8() {
+    let installation = Installation::new(b"requirepass caf\xe9\nrepl-diskless-sync-delay 0\n");
+    let primary = installation.launch(&[]).start();
+    let port = primary.port.to_string();
+    let replica = Installation::new(b"masterauth caf\xe9\n").launch(&["--replicaof", "127.0.0.1", &port]).start();
+    wait_until("the link is up", || info_field(&mut replica.conn(), "master_link_status").as_deref() == Some("up"));
+
+    let lines = [b"sentinel monitor caf\xe9 127.0.0.1 ", port.as_bytes(), b" 1\nsentinel auth-pass caf\xe9 caf\xe9\n"];
+    let installation = Installation::new(lines.concat());
+    // The second start reads the file that the first has rewritten.
+    for _ in 0..2 {
+        let sentinel = installation.launch(&["--sentinel"]).start();
+        let group = || sentinel.conn().argv(&[b"SENTINEL", &b"MASTER"[..], LATIN1]);
+        wait_until("the Sentinel has read INFO", || !group().get("runid").unwrap().text().is_empty());
+        assert_eq!(group().get("name").unwrap().bytes(), LATIN1);
+    }
+}
+
+#[test]
+fn an_empty_size_counts_as_zero_with_a_warning() {
+    let server = Installation::new("maxmemory 1gb\n").launch(&["--maxmemory", ""]).start();
+    assert_eq!(config(&mut server.conn(), "maxmemory"), "0");
+    assert!(server.log().contains("'maxmemory' has no number"), "{}", server.log());
+}
+
+#[test]
+fn an_empty_dbfilename_means_that_no_snapshot_can_be_saved() {
+    let mut server = Installation::new("dbfilename \"\"\nsave \"\"\n").launch(&[]).start();
+    server.conn().ok("SET key value");
+    assert!(server.conn().cmd("SAVE").is_error());
+    server.conn().ok("FLUSHALL");
+    assert!(server.stop().success());
+}
+
+#[test]
+fn a_sentinel_saves_its_primary_by_name_so_that_a_restart_finds_a_new_address() {
+    let primary = Server::basalt(&[]);
+    let monitor = format!("sentinel monitor cache localhost {} 1\n", primary.port);
+    let installation = Installation::new(format!("sentinel resolve-hostnames yes\n{monitor}"));
+    let sentinel = installation.launch(&["--sentinel"]).start();
+    let announced = || sentinel.conn().cmd("SENTINEL GET-MASTER-ADDR-BY-NAME cache").items()[0].text();
+    wait_until("the name is resolved", || announced() == "127.0.0.1");
+    sentinel.conn().ok("SENTINEL FLUSHCONFIG");
+    assert!(installation.text().contains(&monitor), "{}", installation.text());
 }

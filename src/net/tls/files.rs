@@ -1,5 +1,6 @@
 //! Certificates and private keys from PEM files.
 
+use std::ffi::OsStr;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::Read;
@@ -39,9 +40,9 @@ const AES_256_CBC: &str = "2.16.840.1.101.3.4.1.42";
 
 /// Where a certificate chain and its private key are.
 pub struct Identity<'a> {
-    pub cert_file: &'a str,
-    pub key_file: &'a str,
-    pub passphrase: &'a str,
+    pub cert_file: &'a OsStr,
+    pub key_file: &'a OsStr,
+    pub passphrase: &'a [u8],
 }
 
 /// Reads files, and keeps a digest of all that it has read.
@@ -65,13 +66,13 @@ impl Files {
         let key = any_supported_type(&key)
             .map_err(|_| failed(key_file, "the key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"))?;
         if key.public_key().is_some_and(|public| public.as_ref() != certificate.public_key) {
-            return Err(failed(key_file, format!("it is not the key of '{}'", identity.cert_file)));
+            return Err(failed(key_file, format!("it is not the key of '{}'", cert_file.display())));
         }
         Ok((CertifiedKey::new(chain, key), summary))
     }
 
     /// The certificates of a file and of a directory; either name may be empty.
-    pub fn authorities(&mut self, file: &str, dir: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    pub fn authorities(&mut self, file: &OsStr, dir: &OsStr) -> Result<Vec<CertificateDer<'static>>, String> {
         let mut paths = if dir.is_empty() { Vec::new() } else { hashed_files(Path::new(dir))? };
         paths.extend((!file.is_empty()).then(|| file.into()));
         let mut all = Vec::new();
@@ -128,7 +129,7 @@ fn hashed_files(dir: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(paths)
 }
 
-fn private_key(pem: &str, passphrase: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
+fn private_key(pem: &str, passphrase: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
     if pem.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(UNSUPPORTED_ENCRYPTION);
     }
@@ -178,9 +179,9 @@ impl<'a> EncryptedKey<'a> {
         Some(EncryptedKey { hmac, salt: content(salt)?, iterations, cipher, iv: content(iv)?, data: content(data)? })
     }
 
-    fn decrypt<C: KeyIvInit + BlockModeDecrypt>(&self, passphrase: &str) -> Option<PrivateKeyDer<'static>> {
+    fn decrypt<C: KeyIvInit + BlockModeDecrypt>(&self, passphrase: &[u8]) -> Option<PrivateKeyDer<'static>> {
         let mut key = vec![0; C::key_size()];
-        pbkdf2::derive(self.hmac, self.iterations, self.salt, passphrase.as_bytes(), &mut key);
+        pbkdf2::derive(self.hmac, self.iterations, self.salt, passphrase, &mut key);
         let mut data = self.data.to_vec();
         let plain = C::new_from_slices(&key, self.iv).ok()?.decrypt_padded::<Pkcs7>(&mut data).ok()?;
         PrivateKeyDer::try_from(plain.to_vec()).ok()

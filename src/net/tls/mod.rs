@@ -12,6 +12,7 @@ mod resumption;
 mod stream;
 mod verify;
 
+use std::ffi::OsStr;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -48,8 +49,8 @@ pub struct Settings<'a> {
     pub server: Identity<'a>,
     /// For outgoing links, if it is not the server's.
     pub client: Option<Identity<'a>>,
-    pub ca_file: &'a str,
-    pub ca_dir: &'a str,
+    pub ca_file: &'a OsStr,
+    pub ca_dir: &'a OsStr,
     pub client_auth: ClientAuth,
     pub protocols: &'a str,
     pub ciphers: &'a str,
@@ -164,7 +165,8 @@ pub struct Connector(Arc<ClientConfig>);
 impl Connector {
     pub fn load(ca_file: &str, identity: Option<Identity<'_>>) -> Result<Connector, String> {
         let (provider, mut files) = (Arc::new(algorithms::provider("", "")?), Files::new());
-        let verifier = Verifier::new(files.authorities(ca_file, "")?, ClientAuth::Required, &provider)?;
+        let verifier =
+            Verifier::new(files.authorities(ca_file.as_ref(), OsStr::new(""))?, ClientAuth::Required, &provider)?;
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder
             .map_err(|error| error.to_string())?

@@ -15,6 +15,7 @@ use crate::persistence::append_only::MAX_MANIFEST_BYTES;
 use crate::persistence::manifest::{Manifest, without_byte_order_mark};
 use crate::persistence::side_files;
 use crate::rdb::{SIGNATURE_BYTES, has_signature};
+use crate::types::byte_text;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
@@ -85,7 +86,7 @@ impl Session<'_> {
         writeln!(self.out, "Start checking Multi Part AOF")?;
         let last = manifest.increments.last().or(manifest.base.as_ref());
         if let Some(base) = &manifest.base {
-            let path = manifest_path.with_file_name(&base.name);
+            let path = manifest_path.with_file_name(byte_text::decode_os(&base.name));
             let form = if begins_as_rdb(&path) { "RDB" } else { "RESP" };
             writeln!(self.out, "Start to check BASE AOF ({form} format).")?;
             let is_last = last == Some(base);
@@ -97,7 +98,7 @@ impl Session<'_> {
             writeln!(self.out, "Start to check INCR files.")?;
         }
         for entry in &manifest.increments {
-            let path = manifest_path.with_file_name(&entry.name);
+            let path = manifest_path.with_file_name(byte_text::decode_os(&entry.name));
             let is_last = last == Some(entry);
             if !self.check_part(&Part { path: &path, name: entry.name.clone(), kind: "INCR AOF", is_last })? {
                 return Ok(false);

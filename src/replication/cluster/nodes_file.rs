@@ -5,6 +5,7 @@
 //! - one write at a time; the last one is finished before the process ends
 //! - one process at a time uses it
 
+use std::ffi::OsStr;
 use std::path::{self, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -34,8 +35,8 @@ pub struct NodesFile {
 
 impl NodesFile {
     /// Locks the file; also returns its text, unless it is missing or empty. The error is for the operator.
-    pub fn open(name: &str) -> Result<(NodesFile, Option<String>), String> {
-        let unusable = |error: io::Error| format!("The cluster config file {name} cannot be used: {error}");
+    pub fn open(name: &OsStr) -> Result<(NodesFile, Option<String>), String> {
+        let unusable = |error: io::Error| format!("The cluster config file {} cannot be used: {error}", name.display());
         let path = path::absolute(name).map_err(unusable)?;
         let lock = Lock::take(&path)
             .map_err(|error| format!("{error} (Each node needs a writable 'cluster-config-file' of its own.)"))?;

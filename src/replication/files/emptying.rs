@@ -86,7 +86,7 @@ impl Replication {
     }
 
     fn emptied(&mut self, io: &mut ShardIo, flush: Flush, result: io::Result<u64>) {
-        let name = &self.config.dbfilename;
+        let name = self.config.dbfilename.display();
         let reply = match &result {
             Ok(bytes) => {
                 info!("DB saved on disk: {bytes} bytes");

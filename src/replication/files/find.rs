@@ -16,6 +16,7 @@ use crate::persistence::{Annotation, AppendOnly, Disk, Kind, Lock, Part, leftove
 use crate::rdb::StreamPosition;
 use crate::snapshot::SnapshotHeader;
 use crate::snapshot::assembly::empty_rdb;
+use crate::types::byte_text;
 
 /// What there is at the start.
 #[derive(Default)]
@@ -111,12 +112,16 @@ fn modified(path: &Path) -> Option<SystemTime> {
 
 /// When the append-only file was last known to be current. Saving a snapshot beside it updates its manifest's time.
 fn log_modified(names: &Names) -> Option<SystemTime> {
-    let path = PathBuf::from(manifest_name(&names.folder, &names.file));
+    let path = PathBuf::from(byte_text::decode_os(&manifest_name(&names.folder, &names.file)));
     let Some(manifest) = fs::read(&path).ok().and_then(|text| Manifest::parse(&text).ok()) else {
-        return modified(Path::new(&names.file));
+        return modified(Path::new(&byte_text::decode_os(&names.file)));
     };
     let parts = manifest.base.iter().chain(&manifest.increments);
-    parts.map(|part| modified(&path.with_file_name(&part.name))).chain([modified(&path)]).max().flatten()
+    parts
+        .map(|part| modified(&path.with_file_name(byte_text::decode_os(&part.name))))
+        .chain([modified(&path)])
+        .max()
+        .flatten()
 }
 
 /// Handles a snapshot that is newer than the append-only file. File times cannot prove which of the two has the right

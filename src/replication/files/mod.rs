@@ -15,6 +15,7 @@ mod log_waits;
 mod restore;
 mod saving;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,6 +41,7 @@ use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
 use crate::shard::refusals::DiskTrouble;
 use crate::shard::{Hold, Message, ShardIo, Shared};
+use crate::types::byte_text;
 use emptying::Emptying;
 pub use find::{Found, find};
 use log_waits::LogWait;
@@ -96,7 +98,7 @@ pub struct Files {
     locks: Vec<Lock>,
     folder: PathBuf,
     /// `dbfilename` when locks of other names were last released.
-    snapshot_name: String,
+    snapshot_name: OsString,
     /// What begins as soon as it can.
     save_waits: bool,
     rewrite_waits: bool,
@@ -194,7 +196,8 @@ impl Files {
 }
 
 fn names(config: &Config) -> Names {
-    Names { folder: config.appenddirname.clone(), file: config.appendfilename.clone() }
+    let text = |name: &OsString| byte_text::encode(name.as_encoded_bytes());
+    Names { folder: text(&config.appenddirname), file: text(&config.appendfilename) }
 }
 
 /// Changes to the data since the last snapshot, as of a moment ago.

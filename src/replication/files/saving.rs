@@ -29,6 +29,7 @@ use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
 use crate::snapshot::assembly::{Delivery, Sink, Snapshot, Stage};
 use crate::snapshot::{Chunk, SnapshotFormat};
+use crate::types::byte_text;
 
 /// What a save is to end with: the error reply where it failed.
 pub type Saved = Result<(), Error>;
@@ -203,7 +204,8 @@ impl Replication {
         self.files.lock(path).map_err(io::Error::other)?;
         let mut destination = self.files.destinations.next(path)?;
         if self.has_log() && self.files.log.as_ref().is_some_and(|log| log.is_whole && log.failed.is_none()) {
-            let manifest = manifest_name(&self.config.appenddirname, &self.config.appendfilename);
+            let names = super::names(&self.config);
+            let manifest = byte_text::decode_os(&manifest_name(&names.folder, &names.file));
             destination.manifest = Some(destination.path.with_file_name(manifest));
         }
         Ok(destination)

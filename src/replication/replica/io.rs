@@ -185,10 +185,10 @@ impl ReplicaSide {
 }
 
 fn settings(config: &Config) -> Settings {
-    let password = config.masterauth.is_set().then(|| config.masterauth.expose().as_bytes().to_vec());
+    let password = config.masterauth.is_set().then(|| config.masterauth.expose().to_vec());
     Settings {
         timeout_ms: u64::from(config.repl_timeout) * 1000,
-        user: config.masteruser.clone(),
+        user: config.masteruser.clone().into_encoded_bytes(),
         password,
         listening_port: if config.replica_announce_port > 0 {
             config.replica_announce_port

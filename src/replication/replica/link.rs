@@ -48,7 +48,7 @@ pub struct Position {
 pub struct Settings {
     pub timeout_ms: u64,
     /// `masteruser` and `masterauth`.
-    pub user: String,
+    pub user: Vec<u8>,
     pub password: Option<Vec<u8>>,
     /// Where clients reach this node: the port, and the address if it is announced.
     pub listening_port: u16,
@@ -533,7 +533,7 @@ impl Link {
         };
         match &settings.password {
             Some(password) if settings.user.is_empty() => say(Step::Auth, &[b"AUTH", password]),
-            Some(password) => say(Step::Auth, &[b"AUTH", settings.user.as_bytes(), password]),
+            Some(password) => say(Step::Auth, &[b"AUTH", &settings.user, password]),
             None => {}
         }
         let port = settings.listening_port.to_string();

@@ -108,7 +108,7 @@ impl Shard {
         self.metrics.stats.counters.connections_received += 1;
         let socket = listeners::attach(io, fd, listener, &self.config);
         let id = self.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
-        let unix_path = (listener == LISTENER_UNIX).then(|| self.config.unixsocket.clone());
+        let unix_path = (listener == LISTENER_UNIX).then(|| self.config.unixsocket.display().to_string());
         let client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.now_ms);
         client.placement.pinned.set(matches!(listener, LISTENER_CORE | LISTENER_IN_PROCESS));
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));

@@ -25,7 +25,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
                 out.map(found.len());
                 for (name, value) in &found {
                     out.bulk_str(name);
-                    out.bulk_str(value);
+                    out.bulk(value);
                 }
                 Ok(())
             });

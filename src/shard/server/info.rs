@@ -266,7 +266,11 @@ impl Shard {
             listeners.push(Listener { name: name.into(), bind, port: Some(port) });
         }
         if !config.unixsocket.is_empty() {
-            listeners.push(Listener { name: "unix".into(), bind: vec![config.unixsocket.clone()], port: None });
+            listeners.push(Listener {
+                name: "unix".into(),
+                bind: vec![config.unixsocket.display().to_string()],
+                port: None,
+            });
         }
         ServerInfo {
             basalt_version: env!("CARGO_PKG_VERSION").into(),

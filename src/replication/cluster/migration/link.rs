@@ -44,9 +44,9 @@ impl Link {
         let mut link =
             Link { socket: Some(links.open(io, target)), is_outgoing: true, owed_replies: 1, ..Link::default() };
         if config.masterauth.is_set() {
-            let mut words = vec!["AUTH", &config.masteruser, config.masterauth.expose()];
+            let mut words = vec![b"AUTH", config.masteruser.as_encoded_bytes(), config.masterauth.expose()];
             words.retain(|word| !word.is_empty());
-            write_command(&mut link.unsent, words.len(), words.iter().map(|word| word.as_bytes()));
+            write_command(&mut link.unsent, words.len(), words.iter().copied());
             link.owed_replies += 1;
         }
         link
