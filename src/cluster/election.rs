@@ -85,7 +85,9 @@ impl Cluster {
             Some(Election::Asking(attempt)) if self.handover.is_ready() || node.has_failed() || is_empty => {
                 self.count_votes(attempt)
             }
-            _ if self.handover.is_ready() => self.can_get_votes().then(|| self.ask_for_votes(0)),
+            _ if self.handover.is_ready() => {
+                (self.can_get_votes() && !self.has_busy_script).then(|| self.ask_for_votes(0))
+            }
             _ if is_empty => self.can_get_votes().then(|| self.prepare(primary, election)),
             _ if node.is_healthy() || !has_slots => None,
             Some(Election::Polling { next_ms }) if !node.has_failed() && !self.clock.is_due(next_ms) => election,
@@ -154,6 +156,8 @@ impl Cluster {
             Some("cluster-replica-no-failover is set.")
         } else if self.replication.is_loading {
             Some("The data set is being loaded.")
+        } else if self.has_busy_script {
+            Some("A script is busy. Use SCRIPT KILL or FUNCTION KILL.")
         } else if factor != 0 && !is_recent && !self.is_primary_empty() {
             Some(
                 "Disconnected from primary for longer than allowed. Please check the 'cluster-replica-validity-factor' configuration option.",

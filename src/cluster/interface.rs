@@ -37,6 +37,8 @@ pub enum Event<'a> {
     Saved(bool),
     /// Reported before other events whenever it has changed.
     Replication(ReplicationState),
+    /// Whether a script that holds locks is past `busy-reply-threshold`. The node cannot change its role until that ends.
+    BusyScript(bool),
     /// After [`Action::PauseWrites`]: the replication stream ends at this offset.
     WritesPaused { offset: u64 },
     /// A client of this node has published.

@@ -84,6 +84,7 @@ pub struct Cluster {
     /// The primary without replicas that this replica may migrate to, and since when it has none.
     orphan: Option<(NodeId, u64)>,
     replication: ReplicationState,
+    has_busy_script: bool,
     /// See [`Cluster::has_chosen_primary`].
     has_chosen_primary: bool,
     /// See [`wire::Mark`].
@@ -149,6 +150,7 @@ impl Cluster {
             handover: handover::Handover::default(),
             orphan: None,
             replication: ReplicationState::default(),
+            has_busy_script: false,
             has_chosen_primary: false,
             incarnation: dice.roll() as u32,
             revision: 0,
@@ -220,6 +222,7 @@ impl Cluster {
                 self.table[MYSELF].offset = state.offset;
                 self.replication = state;
             }
+            Event::BusyScript(is_busy) => self.has_busy_script = is_busy,
             Event::WritesPaused { offset } => self.writes_paused(offset),
             Event::Publish(publication) => self.publish(&publication),
             Event::Cores(cores) => {

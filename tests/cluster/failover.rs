@@ -44,6 +44,23 @@ fn refused_connections_count_and_redis_rs_follows() {
     wait_until("the client writes again", || increment().inspect(|count| assert_eq!(*count, 2)).is_some());
 }
 
+/// It would win, and then not serve until the script has ended.
+#[test]
+fn a_replica_with_a_busy_script_starts_no_election() {
+    let directives =
+        [("cluster-node-timeout", "600000"), ("cluster-refused-after", "100"), ("busy-reply-threshold", "20")];
+    let mut cluster = Cluster::start(&[Basalt(1); 3], &[Basalt(1)], &directives);
+    let (key, mut runner, mut conn) = (cluster.key_of(0), cluster.nodes[3].conn(), cluster.nodes[3].conn());
+    runner.ok("READONLY");
+    runner.send(&["EVAL_RO", "while true do end", "1", &key]).expect("sent");
+    wait_until("the script is busy", || conn.cmd("PING").is_error());
+    cluster.nodes[0].kill();
+    wait_until("the replica stands back", || cluster.nodes[3].log().contains("unable to failover: A script is busy"));
+    assert!(!cluster.nodes[3].log().contains("Starting a failover election"));
+    conn.ok("SCRIPT KILL");
+    wait_for_promotion(&cluster.nodes[3], &key);
+}
+
 #[test]
 fn manual_failovers_lose_no_write_and_show_no_error() {
     let cluster = Cluster::start(&[Basalt(2), Basalt(1), Basalt(1)], &[Basalt(1)], &[]);

@@ -13,6 +13,7 @@ mod nodes_file;
 
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tracing::error;
@@ -55,6 +56,7 @@ pub struct ClusterSide {
     loading: Option<(usize, SlotSet)>,
     /// What the machine was told last.
     replication: ReplicationState,
+    has_busy_script: bool,
 
     /// What the cores were sent last.
     topology: Arc<Topology>,
@@ -119,6 +121,7 @@ impl ClusterSide {
             started,
             loading: Some((shards, SlotSet::default())),
             replication: ReplicationState::default(),
+            has_busy_script: false,
             unconfirmed: 0,
             has_new_topology: false,
             primary: config.replicaof.clone(),
@@ -343,6 +346,10 @@ impl Replication {
             ReplicationState { offset, primary_heard_ms, synced_offset, is_loading, is_link_down, is_primary_empty };
         if state != mem::replace(&mut cluster.replication, state) {
             cluster.tell(Event::Replication(state));
+        }
+        let has_busy_script = self.shared.busy_scripts.load(Ordering::Relaxed) > 0;
+        if has_busy_script != mem::replace(&mut cluster.has_busy_script, has_busy_script) {
+            cluster.tell(Event::BusyScript(has_busy_script));
         }
         Some(cluster)
     }
