@@ -235,8 +235,8 @@ impl<M> Mailboxes<M> {
         &self.link(self.id).sleeper
     }
 
-    /// Publishes the ring in which this executor sleeps from now on. An earlier ring must stay open, as a wake-up for a
-    /// sleep that is over may still be on its way there.
+    /// Publishes the ring in which this executor sleeps from now on. A wake-up that is still on its way to an earlier
+    /// ring is for a sleep that is over, and may fail or get lost.
     pub fn announce(&self, ring_fd: RawFd) {
         self.own().ring_fd.store(ring_fd, Ordering::Release);
         // A sender that sees the next park flag also sees this ring.

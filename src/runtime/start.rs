@@ -184,7 +184,7 @@ impl Executors {
     }
 }
 
-/// Descriptors an executor keeps open at most: our small and our full ring, glommio's three, and what they wake each other with.
+/// Descriptors an executor keeps open at most: our ring (two while it is replaced), glommio's three, and what they wake each other with.
 pub const FILES_AN_EXECUTOR: u64 = 8;
 
 /// About how much of `used_memory` the executors of `shards` empty shards take once each has sent to all others.

@@ -37,7 +37,7 @@ fn added_shards_run_on_glommio() {
     // Three rings of glommio's and one of ours.
     assert_eq!(rings(&server), 2 * 4);
     grow(&mut conn, 3);
-    assert!(rings(&server) >= 4 * 4, "{} rings", rings(&server));
+    wait_until("each executor has four rings", || rings(&server) == 4 * 4);
 }
 
 #[test]
@@ -142,13 +142,10 @@ fn a_limit_of_open_files_refuses_more_shards_at_each_descriptor() {
 
 #[test]
 fn a_shard_serves_on_its_small_ring_if_the_full_one_is_refused() {
-    let Some(mut server) = start(with_shards("2")) else { return };
+    let Some(mut server) = start(with_shards("1")) else { return };
     let mut first = server.conn();
-    first.ok("PING");
-    if rings(&server) > 3 * 4 {
-        // The second shard has had a connection already. An added one has had none.
-        grow(&mut first, 3);
-    }
+    // An added shard has had no connection.
+    grow(&mut first, 2);
     let mut clients = Vec::new();
     // Each connection takes the last descriptor, until one reaches the shard with the small ring.
     while !server.log().contains("keeps its small io_uring ring") {

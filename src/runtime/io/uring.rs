@@ -51,17 +51,10 @@ fn is_end_of_quiet_send(open: &mut Open, completion: &cqueue::Entry) -> bool {
             .is_ok_and(|bytes| open.socket(id).is_some_and(|socket| socket.ends_quietly(bytes)))
 }
 
-/// The way from a small ring to one of the full size.
-enum Enlargement {
-    /// The ring is small, and has had no socket.
-    Pending(BufferTable),
-    /// The ring stays as it is. A replaced ring is kept open, as another executor may still post a wake-up to it.
-    Settled { _replaced: Option<Box<Ring>> },
-}
-
 pub struct Uring {
     ring: Ring,
-    enlargement: Enlargement,
+    /// The receive buffers to register with a ring of the full size, while the ring is small and has had no socket.
+    to_enlarge: Option<BufferTable>,
     /// Completions that belong to this tick and have not been taken: what its work causes belongs to the next one.
     left: usize,
     /// Sockets that found no receive buffer, in the order in which they get one.
@@ -69,8 +62,9 @@ pub struct Uring {
     watched: Vec<(u32, RawFd)>,
     /// What wakes this executor where a ring message cannot.
     event_fd: RawFd,
-    /// The event descriptors of executors to which a ring message failed: they are woken by those from then on.
-    slow_wake: Vec<RawFd>,
+    /// The user data of the wake-ups that failed as ring messages: these go to the event descriptor from then on. It
+    /// names the ring too, so a failure at a ring that was just replaced does not count for the new one.
+    slow_wake: Vec<u64>,
     activity: Activity,
     /// Sends were pushed since the ring was last entered.
     sends: bool,
@@ -96,10 +90,7 @@ impl Uring {
         }
         let mut uring = Uring {
             ring,
-            enlargement: match size {
-                Size::Small => Enlargement::Pending(buffers.table()),
-                Size::Full => Enlargement::Settled { _replaced: None },
-            },
+            to_enlarge: (size == Size::Small).then(|| buffers.table()),
             left: 0,
             starved: VecDeque::new(),
             watched: Vec::new(),
@@ -123,23 +114,23 @@ impl Uring {
     /// Replaces a small ring by one of the full size; to be called before a socket is added. Returns whether it did.
     /// If the kernel refuses the new ring, the small one serves the sockets, with more system calls under load.
     pub fn enlarge_ring(&mut self) -> bool {
-        let Enlargement::Pending(table) = self.enlargement else { return false };
+        let Some(table) = self.to_enlarge.take() else { return false };
         // SAFETY: the small ring has had no socket, and gets none if this succeeds.
-        let full = Ring::new(Size::Full).and_then(|ring| unsafe { ring.register(table) }.map(|()| ring));
-        let replaced = full.map(|mut full| {
-            self.drain_ring();
-            full.enters = self.ring.enters;
-            Box::new(std::mem::replace(&mut self.ring, full))
-        });
-        if let Err(error) = &replaced {
-            warn!(
-                "A shard keeps its small io_uring ring, which is slower with many clients: {error}. \
-                 Check the limits of locked memory ('ulimit -l') and open files ('ulimit -n')."
-            );
+        match Ring::new(Size::Full).and_then(|ring| unsafe { ring.register(table) }.map(|()| ring)) {
+            Ok(mut full) => {
+                self.drain_ring();
+                full.enters = self.ring.enters;
+                self.ring = full;
+                true
+            }
+            Err(error) => {
+                warn!(
+                    "A shard keeps its small io_uring ring, which is slower with many clients: {error}. \
+                     Check the limits of locked memory ('ulimit -l') and open files ('ulimit -n')."
+                );
+                false
+            }
         }
-        let is_replaced = replaced.is_ok();
-        self.enlargement = Enlargement::Settled { _replaced: replaced.ok() };
-        is_replaced
     }
 
     /// Cancels all requests and keeps their completions. Without sockets these are accepts, polls and pauses, and each
@@ -230,9 +221,8 @@ impl Uring {
             op if op == Op::Accept as u8 => self.complete_accept(open, id.index as usize, result, flags),
             op if op == Op::WakeUp as u8 => {
                 // The kernel cannot post to that ring.
-                let event_fd = id.index as RawFd;
-                self.slow_wake.push(event_fd);
-                signal::raise(event_fd);
+                self.slow_wake.push(completion.user_data());
+                signal::raise(id.index as RawFd);
                 Completed::Nothing
             }
             op if op == Op::Woken as u8 => {
@@ -455,11 +445,12 @@ impl Driver for Uring {
     }
 
     fn wake(&mut self, event_fd: RawFd, ring: Option<RawFd>) {
-        let Some(fd) = ring.filter(|fd| !self.slow_wake.contains(&event_fd) && *fd != self.ring.fd()) else {
+        let data = |ring: RawFd| user_data(Op::WakeUp, SocketId { index: event_fd as u32, generation: ring as u32 });
+        let Some(fd) = ring.filter(|fd| !self.slow_wake.contains(&data(*fd)) && *fd != self.ring.fd()) else {
             return signal::raise(event_fd);
         };
         let message = opcode::MsgRingData::new(types::Fd(fd), 0, token_data(Op::Ignore, 0), None);
-        self.push(message.build().flags(squeue::Flags::SKIP_SUCCESS), token_data(Op::WakeUp, event_fd as u32));
+        self.push(message.build().flags(squeue::Flags::SKIP_SUCCESS), data(fd));
     }
 
     /// Sends are complete when they are submitted, as a rule. To sleep at once, until something else happens beside them, would take a timer, and to arm one is
