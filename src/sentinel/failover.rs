@@ -320,7 +320,9 @@ impl Sentinel {
             }
             return self.tend_hand_over(group, step);
         }
-        let is_lost = |node: &Instance| node.down_since.is_some() || node.restart != Restart::None;
+        let is_lost = |node: &Instance| {
+            node.down_since.is_some() || node.restart == Restart::Loading || group.has_chosen_lost_data(node)
+        };
         if group.promoted().is_none_or(is_lost) {
             self.give_up_promotion(group);
             // Another replica can take over at once.

@@ -260,7 +260,7 @@ impl Sentinel {
                 // A hand-over has stricter conditions.
                 let is_awaited =
                     group.failover.stage == Some(Stage::WaitPromotion) && group.failover.hand_over.is_none();
-                if is_awaited && !replica.has_restarted_empty() {
+                if is_awaited && !group.has_chosen_lost_data(replica) {
                     self.promoted(group);
                 }
             }

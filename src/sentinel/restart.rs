@@ -74,6 +74,12 @@ impl Group {
     pub(super) fn has_primary_lost_data(&self) -> bool {
         self.primary.has_restarted_empty() && self.replicas.values().any(|node| node.has_data_lost_by(&self.primary))
     }
+
+    /// Whether the chosen replica has lost its data since the report by which it was chosen: it has restarted empty,
+    /// or has copied the empty primary while another node still has the data.
+    pub(super) fn has_chosen_lost_data(&self, chosen: &Instance) -> bool {
+        chosen.has_restarted_empty() || self.has_primary_lost_data() && !chosen.has_data_lost_by(&self.primary)
+    }
 }
 
 impl Sentinel {

@@ -27,7 +27,7 @@ enum Standing {
     /// It has been promoted with all that any replica has, and clients may have written to it since.
     TookOver,
     Follows,
-    /// Its data is about to be replaced.
+    /// Its data is about to be replaced, by a full sync or by that of a primary that has restarted empty.
     Syncing,
     Unrelated,
     Empty,
@@ -159,11 +159,13 @@ impl Sentinel {
         let reference = self.reference_history(group, &nodes)?;
         let shared = |node: &Instance| node.report.history.shared_with(reference);
         let most = nodes.iter().filter_map(|node| shared(node)).max();
+        let is_primary_empty = group.has_primary_lost_data();
+        let may_copy = |node: &Instance| is_primary_empty && node.role == Role::Replica && !node.report.refuses_sync;
         let candidates = nodes.iter().map(|&node| {
             let standing = match shared(node) {
                 None if node.report.has_keys == Some(false) => Standing::Empty,
                 None => Standing::Unrelated,
-                Some(_) if node.report.is_syncing => Standing::Syncing,
+                Some(_) if node.report.is_syncing || may_copy(node) => Standing::Syncing,
                 shared if node.role == Role::Primary && shared == most => Standing::TookOver,
                 Some(_) => Standing::Follows,
             };

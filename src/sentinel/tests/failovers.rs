@@ -396,6 +396,27 @@ fn a_refused_sync_makes_the_primary_down_also_if_its_restart_was_missed() {
 }
 
 #[test]
+fn a_replica_that_refuses_the_empty_primary_is_preferred_to_one_that_may_copy_it() {
+    let mut bench = before_restart(&[]);
+    bench.infos[1] = replica("a", 100) + "slave_priority:1\r\n" + KEYS;
+    bench.infos[2] = replica_of("10.0.0.1", "a", 100) + "master_sync_refused:empty-primary\r\n" + KEYS;
+    bench.restart_primary(&(primary("new", 0) + "# Keyspace\r\n"));
+    bench.pass(500);
+    assert_eq!(bench.chosen(), Some(SECOND));
+}
+
+#[test]
+fn a_replica_that_has_copied_the_empty_primary_by_its_promotion_is_not_announced() {
+    let mut bench = before_restart(&[]);
+    bench.restart_primary(&(primary("new", 0) + "# Keyspace\r\n"));
+    bench.pass(500);
+    assert_eq!(bench.chosen(), Some(REPLICA));
+    bench.infos[1] = primary("b", 0) + "master_replid2:new\r\nsecond_repl_offset:1\r\n# Keyspace\r\n";
+    bench.pass(500);
+    assert_eq!((bench.group().config_epoch, bench.orders(SECOND)), (0, vec!["SLAVEOF NO ONE"]));
+}
+
+#[test]
 fn a_node_with_data_is_not_told_to_follow_an_empty_primary() {
     let mut bench = Bench::new(&[&(primary("new", 0) + "# Keyspace\r\n"), &(promoted(100, 100) + KEYS)], &[]);
     bench.pass(30_000);
