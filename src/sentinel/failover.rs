@@ -483,9 +483,10 @@ impl Sentinel {
         let commands: [&[&str]; 6] = [
             &[settings.word("MULTI")],
             &[settings.word("SLAVEOF"), &host, &port],
-            &[settings.word("CONFIG"), "REWRITE"],
             &[client, "KILL", "TYPE", "normal"],
             &[client, "KILL", "TYPE", "pubsub"],
+            // Last: Basalt serves clients during the fsync, and those that already know the new roles may stay.
+            &[settings.word("CONFIG"), "REWRITE"],
             &[settings.word("EXEC")],
         ];
         commands.iter().all(|words| self.ask(link, words, Asked::Nothing))
