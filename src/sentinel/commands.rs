@@ -365,7 +365,7 @@ impl Sentinel {
 
     fn write_info_cache(&self, args: &Args<'_>, out: &mut Writer<'_>) {
         let asked: Vec<_> = (2..args.len()).map(|i| word(args, i)).collect();
-        let groups = || self.groups.values().filter(|group| asked.iter().any(|name| *name == group.name));
+        let groups = || self.groups.values().filter(|group| asked.contains(&group.name));
         out.array(2 * groups().count());
         for group in groups() {
             out.bulk(&byte_text::decode(&group.name));
