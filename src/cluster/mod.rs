@@ -51,10 +51,12 @@ const ROUND_MS: u64 = 1000;
 const START_DELAY_MS: u64 = 2000;
 /// Redis looks for silent nodes ten times a second, so a smaller `cluster-node-timeout` works there as this one does.
 const MIN_NODE_TIMEOUT_MS: u64 = 100;
+/// About 24 days. Deadlines are multiples of the node timeout, and must not overflow.
+const MAX_NODE_TIMEOUT_MS: u64 = i32::MAX as u64;
 
 /// The node timeout in effect.
 pub fn node_timeout_ms(config: &Config) -> u64 {
-    config.cluster_node_timeout.max(MIN_NODE_TIMEOUT_MS)
+    config.cluster_node_timeout.clamp(MIN_NODE_TIMEOUT_MS, MAX_NODE_TIMEOUT_MS)
 }
 
 /// Whether the node has its data again when it is stopped with SIGTERM and started.

@@ -481,8 +481,8 @@ directives! {
     /// Number of databases in cluster mode. More than one only if no node of the cluster is older than Valkey 9.
     cluster_databases: u32 =
         ("cluster-databases", [], Kind::Number { min: 1, max: MAX_DATABASES }, "1", Start, Cluster),
-    /// Milliseconds of silence after which a node is suspected to have failed; 100 at least.
-    cluster_node_timeout: u64 = ("cluster-node-timeout", [], INT, "15000", Runtime, Cluster),
+    /// Milliseconds of silence after which a node is suspected to have failed. Values act as at least 100 and at most 2147483647.
+    cluster_node_timeout: u64 = ("cluster-node-timeout", [], LONG, "15000", Runtime, Cluster),
     /// Milliseconds of refused connections after which a node is suspected to have failed; 0 waits for `cluster-node-timeout`.
     cluster_refused_after: u64 = ("cluster-refused-after", [], INT, "0", Runtime, Cluster),
     /// Milliseconds between pings to each node; 0 derives it from `cluster-node-timeout`.

@@ -123,3 +123,13 @@ fn a_replica_syncs_its_append_only_file_before_a_manual_failover() {
     wait_for_promotion(replica, "b");
     assert!(replica.info().number("aof_buffer_length") < VALUE_BYTES);
 }
+
+#[test]
+fn the_node_timeout_may_be_as_large_as_in_redis() {
+    let largest = i64::MAX.to_string();
+    let cluster = Cluster::start(&[Basalt(1)], &[Basalt(1)], &[("cluster-node-timeout", &largest)]);
+    let mut conn = cluster.nodes[1].conn();
+    assert_eq!(conn.ok("CONFIG GET cluster-node-timeout").items()[1].text(), largest);
+    conn.ok("CLUSTER FAILOVER");
+    wait_for_promotion(&cluster.nodes[1], "b");
+}
