@@ -37,13 +37,16 @@ impl Cluster {
             self.resolve_collision(sender, header.config_epoch);
         }
         if self.myself().primary() == Some(sender) {
-            self.learn_open_slots(sender, heartbeat);
+            self.learn_open_slots(heartbeat);
         }
     }
 
-    fn learn_open_slots(&mut self, primary: Key, heartbeat: &Heartbeat) {
-        let is_basalt = self.table[primary].dialect == Dialect::Basalt;
-        let knows_imports = is_basalt && (self.knows_imports || heartbeat.open_slots.is_some());
+    /// Takes the open slots from a heartbeat of this replica's primary.
+    ///
+    /// Heartbeats on a new link lack them until this node has answered. An import may begin meanwhile, so the earlier
+    /// report no longer counts as complete.
+    fn learn_open_slots(&mut self, heartbeat: &Heartbeat) {
+        let knows_imports = heartbeat.open_slots.is_some();
         self.is_unsaved |= std::mem::replace(&mut self.knows_imports, knows_imports) != knows_imports;
         let Some(mut open) = heartbeat.open_slots.clone() else { return };
         open.retain(|_, (_, other)| self.table.find(other).is_some());

@@ -115,6 +115,32 @@ fn a_promoted_replica_removes_the_keys_of_lost_slots_but_not_imported_ones() {
 }
 
 #[test]
+fn a_promoted_replica_keeps_keys_whose_import_began_during_its_stall() {
+    let mut cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Basalt(1)], &[]);
+    let (imported, mut conn) = (cluster.key_of(1), cluster.nodes[0].conn());
+    let import = format!("CLUSTER SETSLOT {} IMPORTING {}", slot_of(imported.as_bytes()), cluster.ids[1]);
+    cluster.nodes[2].pause();
+    // The primary replaces a link that stays silent. On the new one it cannot report the import before an answer.
+    conn.ok(&format!("DEBUG CLUSTERLINK KILL TO {}", cluster.ids[2]));
+    conn.ok(&import);
+    conn.ok("ASKING");
+    conn.ok(&format!("SET {imported} 1"));
+    conn.ok("CONFIG SET cluster-node-timeout 500");
+    wait_until("the replica is suspected", || line_of(&cluster.nodes[0], &cluster.ids[2]).contains("fail"));
+    cluster.nodes[0].kill();
+
+    let replica = &cluster.nodes[2];
+    replica.resume();
+    replica.set("cluster-node-timeout", "500");
+    wait_until("the primary is suspected", || line_of(replica, &cluster.ids[0]).contains("fail"));
+    let mut conn = replica.conn();
+    conn.ok("CLUSTER FAILOVER TAKEOVER");
+    // This waits for any removal of the slot's keys.
+    conn.ok(&import);
+    assert_eq!(conn.ok("KEYS *").items(), [Reply::Bulk(imported.into_bytes())]);
+}
+
+#[test]
 fn a_redis_replica_takes_over_after_the_removal() {
     let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Redis], &[]);
     let mut conn = lose_slot_during_pause(&cluster);
@@ -135,6 +161,21 @@ fn a_slot_is_opened_for_import_only_after_its_removal() {
     assert!(!line_of(&cluster.nodes[0], &cluster.ids[0]).contains("-<-"));
     conn.ok("CLIENT UNPAUSE");
     assert_eq!((importer.read().unwrap().text().as_str(), tagged_keys(&cluster.nodes[0])), ("OK", 0));
+}
+
+#[test]
+fn a_removal_waits_for_a_long_script_without_stalling_other_clients() {
+    const LIBRARY: &str = "#!lua name=lib\nredis.register_function('endless', function() while true do end end)";
+    let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[], &[("busy-reply-threshold", "600000")]);
+    let (mut conn, mut runner) = (cluster.nodes[0].conn(), cluster.nodes[0].conn());
+    fill(&mut conn);
+    conn.argv(&["FUNCTION", "LOAD", LIBRARY]);
+    runner.send(&["FCALL", "endless", "1", "{f}script"]).unwrap();
+    wait_until("the script is long", || !conn.ok("FUNCTION STATS").items()[1].is_nil());
+    seize(&cluster, 1);
+    (1..=20).for_each(|count| assert_eq!(conn.ok("INCR {f}other").int(), count));
+    conn.ok("FUNCTION KILL");
+    wait_until("the keys are gone", || tagged_keys(&cluster.nodes[0]) == 0);
 }
 
 #[test]

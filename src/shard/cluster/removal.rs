@@ -4,6 +4,7 @@
 //! - keys go [`REMOVED_A_STEP`] a tick, while all keys of their core are locked, so none is checked out
 //! - replicas and the append-only file get a DEL for each, which every version of Redis understands
 //! - the background removal rests while clients are paused, and holds no lock then
+//! - a step waits for a long script outside the lock queues, like other requests for all keys (`transactions/deferred.rs`)
 //! - if a slot takes writes again before it is empty, the lock is kept until it is: no later write is removed
 //!
 //! A replica that takes over before the removal has ended continues it (`cluster/ownership.rs`). It could not tell the
@@ -136,6 +137,13 @@ impl Shard {
 
     /// Queues for the lock of the next step, ahead of every command from here on. Due whenever writes to a pending slot may have become possible.
     pub(in crate::shard) fn lock_for_removal(&mut self) {
+        if !self.shared.long_scripts.is_any_blocking() || self.returned_slots().next().is_some() {
+            self.queue_removal_step();
+        }
+    }
+
+    /// Queues for the lock of the next step, even if a long script holds keys.
+    pub(in crate::shard) fn queue_removal_step(&mut self) {
         if self.cluster.removal.state == State::Unlocked && self.may_remove() {
             self.cluster.removal.state = State::Locking;
             self.acquire(&Claims::all(Mode::Exclusive), Waiter::SlotRemoval);

@@ -93,6 +93,7 @@ impl Shard {
     pub(in crate::shard) fn on_long_scripts_changed(&mut self, io: &mut ShardIo) {
         self.set_gates();
         self.queue_deferred(io);
+        self.queue_removal_step();
     }
 
     /// Whether a script of this shard has been running for `duration`.
