@@ -99,6 +99,22 @@ fn damage_that_reaches_the_end_is_not_taken_for_a_torn_end() {
 }
 
 #[test]
+fn a_torn_value_is_cut_whatever_it_contains() {
+    const PAGE_BYTES: usize = 4096;
+    let head = [&commands("SET a 1")[..], b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$9000\r\n"].concat();
+    let command = [&b"\r\n"[..], &commands("SET c 3")].concat();
+    for (begins, ends) in [(&b"\x1f\x8b\x08"[..], &[][..]), (b"#!/bin/sh\n#", &[]), (&[], &command[..])] {
+        let filler = vec![b'x'; PAGE_BYTES - head.len() - begins.len() - ends.len()];
+        let bytes = [&head[..], begins, &filler, ends].concat();
+        let server = start(&[&bytes[..], &[0; 100]].concat(), &[]).unwrap();
+        assert_eq!(server.conn().cmd("DBSIZE").int(), 1);
+        let path = server.dir().join("other.aof");
+        fs::write(&path, &bytes).unwrap();
+        assert!(fix(&path).0);
+    }
+}
+
+#[test]
 fn whatever_is_cut_is_kept_in_a_side_file() {
     let (whole, torn) = (commands("SET a 1"), commands("MULTI; SET a 2"));
     let bytes = [&whole[..], &torn].concat();

@@ -6,7 +6,7 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use super::commands::{End, Scan, scan};
-use super::conversion::{ADVICE, conversion};
+use super::conversion::ADVICE;
 use super::rdb;
 use super::source::Source;
 use crate::base::clock;
@@ -130,7 +130,7 @@ impl Session<'_> {
         }
         let scan = scan(&mut source, from, self.options.until_s);
         if let End::Damaged(flaw) = &scan.end
-            && let Some(conversion) = conversion(source.rest(flaw.at as usize))
+            && let Some(conversion) = scan.conversion
         {
             let (name, at) = (&part.name, flaw.at);
             return self.refuse(format_args!("[offset {at}] AOF {name} is not valid: {conversion}. {ADVICE}"));

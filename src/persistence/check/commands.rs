@@ -1,5 +1,6 @@
 //! Follows the commands of an append-only file, with the lines between them.
 
+use super::conversion::conversion;
 use super::rdb::shown;
 use super::source::{Flaw, Source};
 use crate::persistence::annotations::{Annotation, MAX_LINE_BYTES};
@@ -12,6 +13,9 @@ const MAX_NUMBER_LINE_BYTES: usize = 32;
 /// arguments.
 const MAX_COMMAND_STARTS: usize = 16;
 
+/// A write that is cut short by a crash or a full disk ends at a multiple of this many bytes of the file.
+const SECTOR_BYTES: usize = 512;
+
 /// How far an append-only file was followed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
@@ -22,6 +26,8 @@ pub struct Scan {
     pub end: End,
     /// The only damage is that the file ends too early, as after a crash.
     pub is_torn: bool,
+    /// The conversion of the file that explains the damage.
+    pub conversion: Option<&'static str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,11 +46,12 @@ struct Scanner<'s, 'a> {
     /// Where the transaction begins that has not ended yet.
     transaction: Option<usize>,
     is_torn: bool,
+    is_in_argument: bool,
 }
 
 /// Follows the commands from `from` on, as far as they were run by `until`, in Unix time.
 pub fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan {
-    let mut scanner = Scanner { source, at: from, line: 1, transaction: None, is_torn: false };
+    let mut scanner = Scanner { source, at: from, line: 1, transaction: None, is_torn: false, is_in_argument: false };
     loop {
         let (whole_bytes, line) = (scanner.at, scanner.line);
         let mut next = scanner.step(until_s);
@@ -56,7 +63,12 @@ pub fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan 
             Ok(Some(end)) => end,
             Err(flaw) => End::Damaged(flaw),
         };
-        return Scan { whole_bytes, line, end, is_torn: scanner.is_torn };
+        let conversion = match &end {
+            // An argument can be any bytes, such as a compressed value.
+            End::Damaged(flaw) if !scanner.is_in_argument => conversion(scanner.source.rest(flaw.at as usize)),
+            End::Damaged(_) | End::Whole | End::Later => None,
+        };
+        return Scan { whole_bytes, line, end, is_torn: scanner.is_torn, conversion };
     }
 }
 
@@ -91,7 +103,7 @@ impl<'a> Scanner<'_, 'a> {
         let count = self.number(b'*', 1)?;
         for index in 0..count {
             let len = self.number(b'$', 0)?;
-            let argument = self.argument(len)?;
+            let argument = self.argument(len).inspect_err(|_| self.is_in_argument = true)?;
             if index > 0 {
                 continue;
             }
@@ -127,7 +139,7 @@ impl<'a> Scanner<'_, 'a> {
             self.source.reach(self.source.len())?;
             let rest = self.source.rest(self.at);
             let what = format!("an argument of {len} bytes was announced, and the file ends after {left}");
-            if ends_with_command(rest) {
+            if !self.source.len().is_multiple_of(SECTOR_BYTES) && ends_with_command(rest) {
                 return self.flaw(format!("{what}, with whole commands: the length is probably wrong"));
             }
             self.is_torn = left as u64 <= len || rest.ends_with(b"\r");
@@ -179,7 +191,7 @@ impl<'a> Scanner<'_, 'a> {
 }
 
 /// Whether `bytes` end with a whole command on lines of its own, perhaps followed by annotations. The end of a torn
-/// value hardly ever does.
+/// value does so only if the value contains commands.
 fn ends_with_command(mut bytes: &[u8]) -> bool {
     let last_line = |bytes: &[u8]| bytes.windows(2).rposition(|pair| pair == b"\r\n").map_or(0, |end| end + 2);
     while let Some(lines) = bytes.strip_suffix(b"\r\n")
@@ -224,8 +236,9 @@ mod tests {
     #[test]
     fn commands_and_lines_between_them_are_followed() {
         let text = format!("#TS:5\r\n{SET}*1\r\n$5\r\nmulti\r\n{SET}#x\r\n*1\r\n$4\r\nEXEC\r\n");
-        assert_eq!(scan_text(&text, None), Scan { whole_bytes: text.len(), line: 23, end: End::Whole, is_torn: false });
-        assert_eq!(scan_text("", None), Scan { whole_bytes: 0, line: 1, end: End::Whole, is_torn: false });
+        let whole = |whole_bytes, line| Scan { whole_bytes, line, end: End::Whole, is_torn: false, conversion: None };
+        assert_eq!(scan_text(&text, None), whole(text.len(), 23));
+        assert_eq!(scan_text("", None), whole(0, 1));
     }
 
     #[test]

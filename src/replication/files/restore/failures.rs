@@ -57,7 +57,7 @@ impl Restore {
             let bytes = bytes.get(..end as usize).unwrap_or(bytes);
             let found = scan(&mut Source::of_bytes(bytes, bytes.len()), from as usize, None);
             let End::Damaged(flaw) = found.end else { return };
-            match bytes.get(flaw.at as usize..).and_then(conversion) {
+            match found.conversion {
                 Some(conversion) => self.refuse_format(flaw.at, conversion, ADVICE),
                 None if found.is_torn => {}
                 None => self.refuse_damaged(from, &flaw.what),
