@@ -144,6 +144,14 @@ impl Destination {
         SnapshotFile::in_folder(self.path.parent().unwrap_or(Path::new(".")), syncs)
     }
 
+    /// Keeps older snapshots from being installed, although this one will not be.
+    pub fn supersede_older(&self) {
+        let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
+        if installed.0 < self.number {
+            *installed = (self.number, self.path.clone());
+        }
+    }
+
     /// Puts the whole file in place and on disk, unless a newer one is there. Returns its length.
     pub fn install(&self, mut file: SnapshotFile) -> io::Result<u64> {
         file.sync()?;

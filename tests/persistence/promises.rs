@@ -58,6 +58,18 @@ fn flushall_is_on_disk_when_it_is_answered() {
 }
 
 #[test]
+fn flushall_succeeds_where_no_snapshot_exists_or_can_be_written() {
+    let node = Node::start(Kind::Basalt(1), &[SAVED, PROTECTED]);
+    let dir = node.file.with_file_name("gone");
+    fs::create_dir(&dir).unwrap();
+    let mut conn = node.conn();
+    conn.ok(&format!("CONFIG SET dir {}", dir.display()));
+    fs::remove_dir(&dir).unwrap();
+    ["SET a 1", "FLUSHALL", "SET a 2"].iter().for_each(|line| drop(conn.ok(line)));
+    assert_eq!(node.info().number("rdb_saves"), 0);
+}
+
+#[test]
 fn flushall_and_the_end_of_appendonly_wait_for_the_append_only_file() {
     for (line, expected) in [("FLUSHALL", 0), ("CONFIG SET appendonly no", 2)] {
         let mut node = Node::start(Kind::Basalt(2), &[("appendonly", "yes")]);

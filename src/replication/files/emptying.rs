@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::path::Path;
 use std::time::Instant;
 
 use tracing::{info, warn};
@@ -34,9 +35,12 @@ struct Flush {
 }
 
 fn write((destination, bytes): (Destination, Vec<u8>)) -> io::Result<u64> {
-    let mut file = destination.create(Syncs::AtTheEnd)?;
-    file.write(&bytes)?;
-    destination.install(file)
+    let installed = destination.create(Syncs::AtTheEnd).and_then(|mut file| {
+        file.write(&bytes)?;
+        destination.install(file)
+    });
+    // A snapshot that was given up may still be finishing, with the flushed keys.
+    installed.inspect_err(|_| destination.supersede_older())
 }
 
 impl Replication {
@@ -91,6 +95,11 @@ impl Replication {
             Ok(bytes) => {
                 info!("DB saved on disk: {bytes} bytes");
                 Ok(())
+            }
+            // No key can return, as in a read-only folder. A failure here must not refuse the writes that follow.
+            Err(error) if matches!(Path::new(&self.config.dbfilename).try_exists(), Ok(false)) => {
+                warn!("No {name} can be written after FLUSHALL: {error}");
+                return flush.answer.send(io, Ok(()));
             }
             Err(error) => {
                 warn!("{name} cannot be emptied after FLUSHALL: {error}. Its keys would return with a restart.");
