@@ -38,7 +38,9 @@ fn read(file: &Path) -> Result<Vec<UserLine>, String> {
     let mut lines = Vec::new();
     let text =
         text::lines(&bytes).map_err(|reason| format!("Error loading ACLs: '{path}' cannot be read: {reason}"))?;
-    for (line, number) in text.iter().zip(1..) {
+    // A quote in a password does not protect a CR here.
+    let text = text.iter().flat_map(|line| line.trim_ascii_end().split(|byte| *byte == b'\r'));
+    for (line, number) in text.zip(1..) {
         let hint = text::likely_cause(line);
         let mut words = line.trim_ascii().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
         match (words.next(), words.next()) {

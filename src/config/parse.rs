@@ -180,6 +180,7 @@ impl Reader {
         lines: &[Vec<u8>],
     ) -> Result<(Config, BTreeSet<&'static str>), ConfigError> {
         let mut reader = if running.sentinel.is_some() { Reader::of_sentinel() } else { Reader::new() };
+        reader.config.start_dir.clone_from(&running.start_dir);
         reader.config.dir.clone_from(&running.start_dir);
         reader.lines(&Origin::File(running.file.clone().unwrap_or_default()), lines, 0)?;
         Ok((reader.config, reader.included))
@@ -274,7 +275,7 @@ impl Reader {
                 self.included.extend(Path::new(path).is_relative().then_some("dir"));
                 self.files(&self.config.dir.join(byte_text::decode_os(path)), depth + 1)
             }
-            Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_reached(&self.config.dir, path) => Ok(()),
+            Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_reached(&self.config, path) => Ok(()),
             Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && self.config.sentinel.is_some() => {
                 let line = SentinelLine { origin: origin.clone(), number, words: words.to_vec(), hint: cause };
                 if words.is_empty() {
@@ -305,10 +306,15 @@ fn is_size_without_digits(name: &str, arguments: &[String]) -> bool {
 
 /// Whether a relative `dir` names the current one. That is the case after CONFIG REWRITE has written the result of
 /// `--dir data` to the file: the same option at the next start must not look for `data/data`.
-fn is_reached(current: &Path, dir: &str) -> bool {
+fn is_reached(config: &Config, dir: &str) -> bool {
     let dir = PathBuf::from(byte_text::decode_os(dir));
     let names: PathBuf = dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
-    dir.is_relative() && current.ends_with(names) && !current.join(dir).exists()
+    let leads_here = config.start_dir.join(&dir).canonicalize().is_ok_and(|path| path == config.dir);
+    if config.dir.join(&dir).exists() {
+        // `..` exists everywhere, and would climb one level per restart.
+        return leads_here && names.as_os_str().is_empty();
+    }
+    dir.is_relative() && (leads_here || config.dir.ends_with(names))
 }
 
 impl Default for Reader {

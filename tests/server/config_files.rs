@@ -87,6 +87,13 @@ fn byte_order_marks_utf16_and_cr_line_ends_are_read_and_rewritten() {
 }
 
 #[test]
+fn a_quote_in_an_acl_file_does_not_join_lines() {
+    let installation = Installation::new("aclfile users.acl\nsave \"\"\n");
+    installation.write("users.acl", "user a on >it's\ruser b on\r");
+    assert_eq!(installation.launch(&[]).start().conn().cmd("ACL USERS").items().len(), 3);
+}
+
+#[test]
 fn a_refused_line_names_its_cause_and_shows_no_password() {
     let (node, sentinel): (&[&str], &[&str]) = (&[], &["--sentinel"]);
     for (text, args, cause) in [
@@ -131,6 +138,17 @@ fn options_that_a_rewrite_copies_to_the_file_count_once() {
     let args = ["--save", "60 5", "--dir", "./data"];
     let server = installation.assert_restarts_unchanged(installation.launch(&args).start(), &args);
     assert_eq!(config(&mut server.conn(), "save"), "900 1 60 5");
+}
+
+#[test]
+fn a_dir_option_through_a_link_or_a_parent_stays_in_its_folder() {
+    for dir in ["link", ".."] {
+        let installation = Installation::new("save \"\"\n");
+        fs::create_dir(installation.path("data")).unwrap();
+        std::os::unix::fs::symlink("data", installation.path("link")).unwrap();
+        let args = ["--dir", dir];
+        installation.assert_restarts_unchanged(installation.launch(&args).start(), &args);
+    }
 }
 
 #[test]
