@@ -23,7 +23,7 @@ mod table;
 pub use inbox::{INBOX_BYTES, Inbox};
 pub use messages::{MESSAGE_BYTES, Messages, Notice, Place, Reason, Text, Texts, Value};
 pub use prefixes::Prefixes;
-pub use routes::{Route, Routes};
+pub use routes::{Route, RouteCache, Routes};
 pub use settings::{Mode, Redirect, Settings};
 pub use table::{Part, Reader, Readers, Table};
 

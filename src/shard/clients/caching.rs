@@ -30,7 +30,8 @@ use crate::shard::key_changes::Author;
 use crate::shard::limits::{FORGOTTEN_AT_ONCE, FORGOTTEN_IN_BACKGROUND, OUTPUT_PAUSE_BYTES};
 use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::tracking::{
-    self, Messages, Place, Prefixes, Reader, Readers, Reason, Redirect, Settings, Table, Text, Texts, Tracker, Value,
+    self, Messages, Place, Prefixes, Reader, Readers, Reason, Redirect, RouteCache, Settings, Table, Text, Texts,
+    Tracker, Value,
 };
 use crate::types::dice::Dice;
 
@@ -49,6 +50,7 @@ pub struct Caching {
     /// Clients of this core that track.
     pub clients: usize,
     texts: Texts,
+    routes: RouteCache,
     /// The readers of the keys that this shard has borrowed for writing.
     borrowed: HashMap<Box<[u8]>, Readers>,
     /// Invalidations for the clients of other shards, by shard.
@@ -73,6 +75,7 @@ impl Caching {
             prefixes: Prefixes::default(),
             clients: 0,
             texts: Texts::default(),
+            routes: RouteCache::default(),
             borrowed: HashMap::new(),
             outgoing: Vec::new(),
             has_outgoing: false,
@@ -203,7 +206,7 @@ impl Shard {
 
     /// Sends an invalidation to a client, or to the target of its redirection. A client of this shard gets it at once.
     fn send_invalidation(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {
-        let (to, reason, place) = match self.shared.routes.get(to) {
+        let (to, reason, place) = match self.caching.routes.get(&self.shared.routes, to) {
             Some(route) if route.interest.wants(reason) => (route.target, Reason::Redirected(to), Place::First),
             Some(_) => return,
             None => (to, reason, place),
