@@ -16,6 +16,7 @@ mod exchange;
 mod faults;
 mod files;
 mod functions;
+mod info;
 mod loading;
 mod promises;
 mod restart;

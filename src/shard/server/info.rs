@@ -309,6 +309,10 @@ impl Shard {
             }
         }
         databases.sort_by_key(|database| database.db);
+        // The backlog, the append-only file and the replicas share one buffer. Each byte of it is reported once.
+        let beyond_backlog = status.replicas_bytes as u64;
+        let stream = status.backlog.map_or(0, |backlog| backlog.bytes as u64).max(beyond_backlog);
+        let aof_buffer = status.files.log.map_or(0, |log| log.waiting_bytes).min(beyond_backlog);
         MemoryInfo {
             used,
             rss,
@@ -326,10 +330,10 @@ impl Shard {
             cluster_links: status.bus_bytes as u64,
             cluster_slot_import: status.slot_import_bytes as u64,
             cluster_slot_export: status.slot_export_bytes as u64,
-            aof_buffer: status.files.log.map_or(0, |log| log.waiting_bytes),
-            replication_backlog: status.backlog.map_or(0, |backlog| backlog.bytes as u64),
-            replication_buffers: (status.replicas_bytes + status.backlog.map_or(0, |backlog| backlog.bytes)) as u64,
-            clients_replicas: status.replicas_bytes as u64,
+            aof_buffer,
+            replication_backlog: stream - beyond_backlog,
+            replication_buffers: stream - aof_buffer,
+            clients_replicas: beyond_backlog - aof_buffer,
             not_counted_for_evict: (status.replicas_bytes + memory::uncounted_bytes()) as u64,
             replicas: status.replicas.len() as u64,
             clients_normal: reports.iter().map(|report| report.client_bytes).sum(),
@@ -338,7 +342,6 @@ impl Shard {
             keys: reports.iter().flat_map(|report| &report.databases).map(|database| database.keys).sum(),
             databases,
             clients: reports.iter().map(|report| report.clients as u64).sum(),
-            ..MemoryInfo::default()
         }
     }
 }
