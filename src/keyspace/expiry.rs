@@ -11,7 +11,8 @@ use super::changes::{Changes, EventClass, What};
 use super::entry::Entry;
 use super::hash::{Hasher, KeyHash};
 use super::segment::NEVER;
-use super::table::EntryPlace;
+use super::table::{EntryPlace, Table};
+use crate::slots::SLOTS;
 
 /// What a step of the active cycle did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +41,8 @@ pub enum ExpiryMode {
 
 /// Weight of the past in the stale share: Redis's figure also forgets by a twentieth a cycle.
 const STALE_MEMORY: u64 = 19;
+/// How many entries of a database [`Keyspace::estimate_due`] reads, so that it does not stall a large shard.
+const DUE_SAMPLE_ENTRIES: usize = 8192;
 
 #[inline]
 pub(super) fn is_due(at_ms: u64, now_ms: u64) -> bool {
@@ -55,6 +58,23 @@ impl Entry {
 }
 
 impl Keyspace {
+    /// Estimates how many keys are due but still there, as on a replica without its primary. Exact for small databases.
+    pub fn estimate_due(&self, now_ms: u64) -> usize {
+        let estimate = |table: &Table| {
+            let (mut entries, mut volatile, mut due) = (0, 0, 0);
+            for (segment, _) in table.segments_of(0..SLOTS).filter(|(segment, _)| segment.volatile() > 0) {
+                entries += segment.len();
+                volatile += segment.volatile();
+                due += segment.iter().filter(|entry| entry.is_due(now_ms)).count();
+                if entries >= DUE_SAMPLE_ENTRIES {
+                    break;
+                }
+            }
+            table.volatile() * due / volatile.max(1)
+        };
+        self.tables.iter().filter(|table| is_due(table.next_due_ms, now_ms)).map(estimate).sum()
+    }
+
     /// Removes due keys, if that is this keyspace's to do, for some `budget` steps (a segment passed or an entry looked at). `may_go` says whether
     /// nobody has a key locked; one that is stays until the next time.
     pub fn expire_some(&mut self, now_ms: u64, budget: usize, may_go: impl Fn(KeyHash) -> bool) -> ExpireProgress {
@@ -203,7 +223,6 @@ pub(super) fn note_expired(changes: &mut Changes, hasher: &Hasher, db: usize, ke
 mod tests {
     use super::super::{Expiry, NewStr, Policy};
     use super::*;
-    use crate::slots::SLOTS;
 
     fn filled(keys: usize, expiry: impl Fn(usize) -> Expiry) -> Keyspace {
         let mut space = Keyspace::new(0..SLOTS, 16, 7);
@@ -230,6 +249,16 @@ mod tests {
         }
         assert_eq!((0..16).map(|db| space.db_stats(db, 0).expires).sum::<usize>(), 0);
         assert!(space.stats().expired_stale_basis_points > 0);
+    }
+
+    #[test]
+    fn estimates_what_is_due() {
+        let expiry = |n| [Expiry::None, Expiry::AtMs(1000), Expiry::AtMs(2000), Expiry::AtMs(2000)][n % 4];
+        let small = filled(400, expiry);
+        assert_eq!([1000, 1001, 2001].map(|now_ms| small.estimate_due(now_ms)), [0, 100, 300]);
+        let large = filled(60_000, expiry);
+        assert!(large.estimate_due(1001).abs_diff(15_000) < 1500);
+        assert_eq!(large.estimate_due(2001), 45_000);
     }
 
     #[test]

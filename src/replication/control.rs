@@ -102,7 +102,7 @@ impl Replication {
             Control::ApplyFailed { command, error } => self.on_applied_error(&command, &error),
             Control::SnapshotFailed { id, error } => self.on_snapshot_failed(io, id, error),
             Control::SentinelsFound(are_there) => self.on_watchers_found(are_there),
-            Control::KeysCounted { id, keys } => self.sync_counted(io, id, keys),
+            Control::KeysCounted { id, keys, expired } => self.sync_counted(io, id, keys, expired),
             Control::ParcelLoaded { id, bytes, result } => {
                 if !self.on_restored(io, id, bytes, &result) {
                     self.on_parcel_loaded(io, id, bytes, result);

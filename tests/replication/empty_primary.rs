@@ -147,6 +147,36 @@ fn flushall_and_a_restart_from_files_reach_a_watched_replica() {
 }
 
 #[test]
+fn expired_keys_do_not_count_as_lost() {
+    let (mut primary, replica) = group(Redis, &[]);
+    let _sentinel = watch(&replica);
+    let mut conn = primary.conn();
+    conn.ok("SAVE");
+    conn.ok("DEBUG SET-ACTIVE-EXPIRE 0");
+    (0..3 * KEYS).for_each(|key| drop(conn.ok(&format!("SET volatile:{key} value PX 20"))));
+    wait_until("the replica has the keys", || keys(&replica) == 4 * KEYS);
+    let exists = format!("EXISTS volatile:{}", 3 * KEYS - 1);
+    wait_until("the keys have expired", || replica.conn().cmd(&exists).text() == "0");
+    primary.kill();
+    primary.restart();
+    wait_until("the replica decides", || replica.info().has("master_sync_refused") || keys(&replica) == KEYS);
+    assert_eq!(keys(&replica), KEYS);
+}
+
+#[test]
+fn keys_that_were_deleted_while_the_replica_was_away_are_not_defended() {
+    let (primary, mut replica) = group(Redis, &[("save", "3600 1")]);
+    replica.stop();
+    // The ID also changes when the primary frees its backlog, an hour after its last replica has left.
+    primary.conn().ok("FLUSHALL");
+    primary.conn().ok("DEBUG CHANGE-REPL-ID");
+    replica.restart();
+    let _sentinel = watch(&replica);
+    wait_until("the replica decides", || replica.info().has("master_sync_refused") || keys(&replica) == 0);
+    assert_eq!(keys(&replica), 0);
+}
+
+#[test]
 fn a_replica_that_restarts_from_its_files_waits_for_sentinels() {
     at_once(vec![("save", "3600 1"), ("appendonly", "yes")], |directive| {
         let (mut primary, mut replica) = group(Basalt(1), &[*directive]);

@@ -3,7 +3,8 @@
 //! A full synchronisation is refused when all of this holds:
 //! - Sentinels or a cluster watch the node, so a failover can replace the primary
 //! - no command has named this primary since the replica was last in sync
-//! - the replica has keys, and the snapshot has another replication ID
+//! - the replica has keys that have not expired, and the snapshot has another replication ID
+//! - the offset has started over, or this process was in sync within [`RECENT_MS`]
 //! - the snapshot has no keys; or, as clients may have written since the restart, the replica was in sync within
 //!   [`RECENT_MS`], the offset has started over, and the snapshot has less than half of the replica's keys
 //!
@@ -54,6 +55,8 @@ pub struct Guard {
     /// When Sentinels or a cluster last watched the node.
     watched_ms: Option<u64>,
     recent_until_ms: u64,
+    /// The data come from files, and the replica has not been in sync since.
+    is_restored: bool,
     awaits_sentinels_until_ms: u64,
     inspection: Option<Inspection>,
     refusal: Option<Refusal>,
@@ -78,6 +81,7 @@ impl Guard {
     /// The node starts from files that were last written `age_ms` ago.
     pub fn restored(&mut self, age_ms: u64, now_ms: u64) {
         self.recent_until_ms = (now_ms + RECENT_MS).saturating_sub(age_ms);
+        self.is_restored = true;
     }
 
     /// A new link begins.
@@ -125,6 +129,12 @@ impl Guard {
         // Offsets never go back along a history, also not when its ID changes.
         let has_started_over = snapshot.offset < own.offset || snapshot.offset == 0;
         let is_recent = now_ms < self.recent_until_ms || self.refusal.is_some();
+        // The stream of a restarted primary can overtake a short one. But if the replica has been away, it is more
+        // likely that the primary has carried on under a new ID, and that its clients have deleted the keys.
+        let may_have_overtaken = is_recent && !self.is_restored || self.refusal.is_some();
+        if !has_started_over && !may_have_overtaken {
+            return None;
+        }
         let tolerates_writes = has_started_over && is_recent && !self.has_refused(&snapshot.id);
         let enough_keys = if tolerates_writes { own_keys.div_ceil(2) } else { 1 };
         Some(Inspection { id: snapshot.id.clone(), own_keys, enough_keys, counter: Box::new(Loader::for_counting()) })

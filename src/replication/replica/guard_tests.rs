@@ -40,7 +40,9 @@ fn watched() -> Guard {
 fn only_a_primary_that_has_lost_its_data_is_refused() {
     for (what, id, offset, keys, now_ms, is_copied) in [
         ("an empty restart", "new", 0, 0, 1, false),
-        ("an empty restart long ago", "new", 9000, 0, 10 * RECENT_MS, false),
+        ("an empty restart long ago", "new", 4000, 0, 10 * RECENT_MS, false),
+        ("an empty restart that has overtaken the offset", "new", 9000, 0, 1, false),
+        ("a new ID and deletions during a long absence", "new", 9000, 0, RECENT_MS, true),
         ("a few writes since the restart", "new", 0, 49, 1, false),
         ("a restart from files", "new", 0, 50, 1, true),
         ("FLUSHALL", "own", 9000, 0, 1, true),
@@ -96,6 +98,9 @@ fn a_replica_that_starts_from_files_waits_for_sentinels() {
     assert!(!copies(&mut guard, "new", 0, 3, 1));
     assert_eq!(guard.refusal(1), None);
     assert!(copies(&mut guard, "new", 0, 3, SENTINEL_WAIT_MS));
+    let mut guard = started(1000);
+    guard.watched(1);
+    assert!(copies(&mut guard, "emptied by its clients", OWN_OFFSET + 1, 0, 2));
     for (age_ms, is_copied) in [(1000, false), (RECENT_MS, true)] {
         let mut guard = started(age_ms);
         guard.watched(1);

@@ -58,6 +58,7 @@ enum Stage {
     Deciding {
         waiting: usize,
         keys: usize,
+        expired: usize,
     },
     /// Into the file.
     Receiving,
@@ -135,7 +136,7 @@ impl Replication {
         let shards = io.shards();
         let Some(sync) = &mut self.replica.sync else { return };
         sync.size = size;
-        sync.stage = Stage::Deciding { waiting: shards, keys: 0 };
+        sync.stage = Stage::Deciding { waiting: shards, keys: 0, expired: 0 };
         let id = sync.id;
         // The answer arrives before the first shard's count.
         self.look_for_watchers(io);
@@ -144,13 +145,14 @@ impl Replication {
         }
     }
 
-    /// A shard has so many keys.
-    pub(in crate::replication) fn sync_counted(&mut self, io: &mut ShardIo, id: u64, more: usize) {
+    /// A shard has `more` keys, of which about `due` have expired.
+    pub(in crate::replication) fn sync_counted(&mut self, io: &mut ShardIo, id: u64, more: usize, due: usize) {
         if let Some(sync) = self.replica.sync_of(id)
-            && let Stage::Deciding { waiting, keys } = &mut sync.stage
+            && let Stage::Deciding { waiting, keys, expired } = &mut sync.stage
         {
             *waiting -= 1;
             *keys += more;
+            *expired += due;
             self.sync_decide(io);
         }
     }
@@ -158,12 +160,13 @@ impl Replication {
     /// Begins to receive or to load, as soon as it is known which, and nothing else is under way.
     pub(super) fn sync_decide(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
-        let Stage::Deciding { waiting: 0, keys } = sync.stage else { return };
+        let Stage::Deciding { waiting: 0, keys, expired } = sync.stage else { return };
         if !self.replica.applier.is_idle() {
             return;
         }
         let (size, ended, position, early) = (sync.size, sync.ended, sync.position.clone(), sync.early.clone());
-        self.guard_snapshot(position.as_ref(), keys as u64);
+        // Only the primary removes expired keys, so they pile up here while it is away.
+        self.guard_snapshot(position.as_ref(), keys.saturating_sub(expired) as u64);
         if !self.guard_bytes(io, &early) || (ended && !self.guard_end(io)) {
             return;
         }

@@ -171,8 +171,8 @@ pub enum Control {
     SnapshotFailed { id: u64, error: String },
     /// The answer to `Order::LookForSentinels`.
     SentinelsFound(bool),
-    /// How many keys a shard has that a snapshot of the primary is to replace.
-    KeysCounted { id: u64, keys: usize },
+    /// How many keys a shard has that a snapshot of the primary is to replace, and about how many have expired.
+    KeysCounted { id: u64, keys: usize, expired: usize },
     /// A part of the primary's snapshot is loaded, or could not be.
     ParcelLoaded { id: u64, bytes: usize, result: Result<(), String> },
 }

@@ -138,7 +138,8 @@ impl Shard {
             }
             Order::CountKeys { id } => {
                 let keys = self.key_count();
-                self.tell_replication(io, Control::KeysCounted { id, keys });
+                let expired = self.data.keyspace.estimate_due(crate::base::clock::unix_ms());
+                self.tell_replication(io, Control::KeysCounted { id, keys, expired });
             }
             Order::Load { id, parcel } => self.on_parcel(io, id, &parcel),
         }
