@@ -152,7 +152,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_manifest_comes_back(names in prop::collection::vec("[^/\0]{3,9}", 1..5), base: bool) {
-            let mut entries = names.iter().zip(1..).map(|(name, sequence)| entry(name, sequence));
+            let mut entries = names.iter().zip(1..).map(|(name, sequence)| entry(&byte_text::encode(name.as_bytes()), sequence));
             let base = if base { entries.next() } else { None };
             let manifest = Manifest { base, increments: entries.collect(), history: vec![entry("h", 9)] };
             prop_assert_eq!(Manifest::parse(manifest.text().as_bytes()), Ok(manifest));
