@@ -71,11 +71,12 @@ start=$(date +%s)
 # Compiling the crate twice, as the server and with its unit tests, is the largest part of a run. An incremental build has 256 codegen units, and optimises
 # each inline function again in every unit that uses it. Panics name their file and line without debug information too.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+profile=
+if [ "$CARGO_INCREMENTAL" = 0 ]; then
+    profile="--config profile.dev.package.basalt.debug=false --config profile.dev.package.basalt.codegen-units=4"
+fi
 cargo_test() {
-    if [ "$CARGO_INCREMENTAL" = 0 ]; then
-        set -- --config profile.dev.package.basalt.debug=false --config profile.dev.package.basalt.codegen-units=4 "$@"
-    fi
-    cargo test "$@"
+    cargo test $profile "$@"
 }
 
 echo "tests/run.sh: building"
@@ -117,6 +118,11 @@ suites() {
         suites 3 --test server -- $(printf ' --skip %s' $alone) || status=$?
         # shellcheck disable=SC2086 # a list of names
         suites 1 --test server -- $alone || status=$?
+        if [ -e "${CARGO_TARGET_DIR:-target}/release/basalt" ]; then
+            tests/optimised.sh $profile 2>&1 || status=$?
+        else
+            echo "skipped: the differential tests of the release build, as there is none; tests/optimised.sh builds it"
+        fi
     fi
     echo "exit status $status"
 } | tee "$log"
@@ -129,6 +135,7 @@ awk '
     /^ +Running / { suite = $2 == "unittests" ? $3 : $2 }
     /^ +Doc-tests / { suite = "doc-tests" }
     /^test result:/ { printf "%-32s %s %s passed, %s failed, %s ignored\n", suite, $3, $4, $6, $8; passed += $4; failed += $6 }
+    /^skipped: / { print }
     /^test .* FAILED$/ { list = list "\n  " suite ": " $2 }
     END {
         printf "%-32s %d passed, %d failed\n", "all", passed, failed
