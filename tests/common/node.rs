@@ -10,6 +10,7 @@ use super::{Conn, Flavour, Launch, Reply, Server, free_port};
 use std::collections::HashMap;
 use std::fs;
 use std::io;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,11 +115,25 @@ impl Node {
     #[track_caller]
     pub fn restart(&mut self) {
         self.server = None;
+        if self.kind == Kind::Redis {
+            self.wait_for_free_ports();
+        }
         let launch = if self.is_sentinel { self.kind.launch_sentinel() } else { self.kind.launch().bare() };
         self.server = Some(launch.port(self.port).again(&self.dir, &self.file).start());
         if self.is_sentinel {
             // On a busy machine it may find that it was not run for 2 s, and would then stand back for 30 s.
             self.conn().ok("SENTINEL DEBUG TILT-PERIOD 1000");
+        }
+    }
+
+    /// The kernel closes the listeners of a killed io_uring process a moment after it has ended. Basalt waits for
+    /// that when it starts, but Redis exits.
+    #[track_caller]
+    fn wait_for_free_ports(&self) {
+        let text = self.config_file();
+        let bus_ports = text.lines().filter_map(|line| line.strip_prefix("cluster-port ")?.parse().ok());
+        for port in bus_ports.chain([self.port]) {
+            super::wait_until("the port is free", || TcpListener::bind(("127.0.0.1", port)).is_ok());
         }
     }
 
