@@ -1,12 +1,13 @@
-//! The end of the replication stream, kept for replicas that come back, and what is still to be sent to those that are here.
+//! The replication backlog: the end of the stream, kept for replicas that reconnect and for connected replicas that
+//! lag.
 //!
-//! All replicas and the backlog share the same bytes: blocks that are full are counted references, so a slow replica costs the memory of
-//! what it has not read once, however many of them there are.
+//! All replicas and the backlog share the same bytes. Full blocks are reference-counted, so unread data takes memory
+//! only once, however many replicas are slow.
 //!
 //! Invariants
-//! - blocks follow each other without a gap: the first byte of one is the byte behind the last of the one before
-//! - at least the last `size` bytes are kept, once there were so many
-//! - nothing behind the position given to [`Backlog::trim`] is dropped
+//! - Blocks are contiguous: each starts where the previous one ends.
+//! - At least the last `size` bytes are kept, once that many have been written.
+//! - Nothing after the position passed to [`Backlog::trim`] is dropped.
 //!
 //! Positions are offsets: after `n` bytes of the stream the position is `n`.
 
@@ -16,7 +17,7 @@ use bytes::Bytes;
 
 use crate::resp::{ATTACH_MIN_BYTES, Out};
 
-/// The smallest and the largest block. A block is a sixteenth of the backlog where that is between, so that not much more than `size` is kept.
+/// Bounds of the block size. Within them a block is a sixteenth of the backlog, so little more than `size` is kept.
 const MIN_BLOCK_BYTES: usize = 16 << 10;
 const MAX_BLOCK_BYTES: usize = 64 << 10;
 
@@ -26,7 +27,7 @@ pub const MIN_SIZE: u64 = 16 << 10;
 struct Block {
     start: u64,
     bytes: Bytes,
-    /// What the block takes of memory.
+    /// The block's allocation size in bytes.
     capacity: usize,
 }
 
@@ -48,7 +49,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// An empty backlog that goes on at `position`.
+    /// Creates an empty backlog that starts at `position`.
     pub fn new(size: u64, position: u64) -> Backlog {
         Backlog {
             size: size.max(MIN_SIZE),
@@ -74,7 +75,7 @@ impl Backlog {
         self.blocks.front().map_or(self.tail_start, |block| block.start)
     }
 
-    /// The position behind the last byte.
+    /// The position after the last byte.
     pub fn end(&self) -> u64 {
         self.tail_start + self.tail.len() as u64
     }
@@ -109,9 +110,9 @@ impl Backlog {
         }
     }
 
-    /// Appends `bytes`, which become a block of their own if there are enough of them.
+    /// Appends `bytes`, as a separate block without copying if their size is suitable.
     pub fn append_owned(&mut self, bytes: Vec<u8>) {
-        // Of a larger one too much would be kept for too few bytes that are needed.
+        // Blocks are dropped whole, so a larger one would retain too much memory for a few needed bytes.
         let range = MIN_BLOCK_BYTES..=(self.size / 4).max(MAX_BLOCK_BYTES as u64) as usize;
         if !range.contains(&bytes.len()) || bytes.capacity() > bytes.len() + bytes.len() / 2 {
             return self.append(&bytes);
@@ -137,7 +138,7 @@ impl Backlog {
         self.blocks.push_back(block);
     }
 
-    /// Drops what is neither among the last `size` bytes nor behind `needed`, in whole blocks.
+    /// Drops whole blocks that are neither within the last `size` bytes nor after `needed`.
     pub fn trim(&mut self, needed: u64) {
         let end = self.end();
         while let Some(first) = self.blocks.front()
@@ -149,7 +150,8 @@ impl Backlog {
         }
     }
 
-    /// Appends up to `max` bytes from `position` on to `out`, whole blocks without a copy; how many. `position` is one that is kept.
+    /// Appends up to `max` bytes, starting at `position`, to `out` and returns the count. Full blocks are not copied.
+    /// `position` must be within the backlog.
     pub fn read(&self, position: u64, max: usize, out: &mut Out) -> usize {
         assert!((self.start()..=self.end()).contains(&position), "position {position} of the stream is not kept");
         let mut taken = 0;
@@ -167,7 +169,7 @@ impl Backlog {
                 return taken;
             }
         }
-        // What is being filled cannot be shared yet.
+        // The tail is still being filled, so it is copied rather than shared.
         let from = (position + taken as u64 - self.tail_start) as usize;
         let len = (self.tail.len() - from).min(max - taken);
         out.buf.extend_from_slice(&self.tail[from..from + len]);
@@ -256,7 +258,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a plain vector: whatever is appended, trimmed and resized, what is kept is the end of the stream.
+        /// Compares with a plain vector: after any appends, trims and resizes, the backlog holds the end of the stream.
         #[test]
         fn it_is_the_end_of_the_stream(
             start in 0u64..1000,

@@ -1,45 +1,45 @@
-//! Which history of writes this node's data is, and how far it has come: replication IDs and offsets, as PSYNC (version 2) compares them.
+//! Replication IDs and offsets, as PSYNC (version 2) compares them.
 //!
-//! A history is a byte stream with an ID. A node has one, and may know that up to some offset it is the same as another one: that of the
-//! primary it was a replica of before its promotion. Offsets count bytes: after `n` bytes the offset is `n`, and the next byte is number
-//! `n + 1`; PSYNC asks for a byte by its number.
+//! A history is a byte stream with an ID. A node has one current history. After a promotion it also remembers the ID of
+//! its former primary, and the offset up to which the two histories are equal. After `n` bytes the offset is `n`, and
+//! the next byte has number `n + 1`; PSYNC requests a byte by its number.
 //!
 //! Invariants
-//! - the offset of a history never goes back
-//! - the second ID is valid for bytes below `second.1`, and for nothing behind
+//! - The offset of a history never decreases.
+//! - The second ID is valid only for bytes numbered below `second.1`.
 //!
-//! Knows nothing of the bytes themselves.
+//! Knows nothing about the bytes themselves.
 
-/// An ID has so many hex digits.
+/// The number of hex digits in an ID.
 pub const ID_LEN: usize = 40;
 
-/// The highest offset that is taken from a file: far from overflowing, also as the signed number of PSYNC.
+/// The highest offset accepted from a file. It is far from overflowing, even as PSYNC's signed number.
 pub const MAX_OFFSET: u64 = 1 << 62;
 
-/// What INFO shows in place of a second ID.
+/// The placeholder that INFO shows when there is no second ID.
 pub const NO_ID: &str = "0000000000000000000000000000000000000000";
 
 /// The history of this node's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
     id: String,
-    /// The history before the last promotion, and the first byte that it does not share.
+    /// The ID before the last promotion, and the number of the first byte not shared with that history.
     second: Option<(String, u64)>,
     offset: u64,
 }
 
-/// Why a replica cannot go on from where it is.
+/// Why a partial resync is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It has no history (ID `?`) and knows it.
+    /// The replica requested a full sync (ID `?`).
     Asked,
-    /// Its history is another one.
+    /// The replica's ID matches neither of this node's IDs.
     OtherId,
-    /// Its history is the one before the promotion, but it has gone on beyond it.
+    /// The replica has the second ID, but its offset is past the promotion.
     BeyondSecond { valid_to: u64 },
-    /// The bytes it needs are not kept.
+    /// The requested bytes are not in the backlog.
     Backlog {
-        /// It has more than this node ever had.
+        /// The replica's offset is ahead of this node's.
         ahead: bool,
     },
 }
@@ -53,28 +53,27 @@ impl History {
         &self.id
     }
 
-    /// The second ID with the first byte that is not of that history.
+    /// Returns the second ID and the number of the first byte that does not belong to it.
     pub fn second(&self) -> Option<(&str, u64)> {
         self.second.as_ref().map(|(id, offset)| (id.as_str(), *offset))
     }
 
-    /// Bytes so far.
+    /// The number of bytes in the history so far.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// So many bytes were added.
     pub fn advance(&mut self, bytes: u64) {
         self.offset += bytes;
     }
 
-    /// The data are no continuation of anything a replica could have: what follows is history `id`.
+    /// Starts the unrelated history `id`, which no replica can continue.
     pub fn renew(&mut self, id: String) {
         self.id = id;
         self.second = None;
     }
 
-    /// The node is promoted: what it has it shares with its former siblings, what follows is its own history `id`.
+    /// Starts history `id` on promotion. The current ID becomes the second ID, so sibling replicas can still continue.
     pub fn shift(&mut self, id: String) {
         self.shift_at(id, self.offset);
     }
@@ -83,20 +82,20 @@ impl History {
         self.second = Some((std::mem::replace(&mut self.id, id), offset + 1));
     }
 
-    /// The data now are those of another history, at `offset` of it.
+    /// Replaces the history with history `id` at `offset`.
     pub fn adopt(&mut self, id: String, offset: u64) {
         *self = History { id, second: None, offset };
     }
 
-    /// From `offset` on the history that this node shares has this ID.
+    /// Switches to the primary's ID `id` from `offset` on, keeping the previous ID as the second ID.
     pub fn follow(&mut self, id: &str, offset: u64) {
         if id != self.id {
             self.shift_at(id.to_owned(), offset.min(self.offset));
         }
     }
 
-    /// Whether a replica of history `id` that asks for byte `asked` can go on from `kept`, the numbers of the first byte that is kept and of
-    /// the one behind the last. Gives the offset it is at.
+    /// Checks whether a replica of history `id` that requests byte `asked` can resync partially, and returns its
+    /// offset. `kept` holds the numbers of the backlog's first byte and of the byte after its last.
     pub fn can_continue(&self, id: &[u8], asked: i64, kept: Option<(u64, u64)>) -> Result<u64, Refusal> {
         let is = |known: &str| id.eq_ignore_ascii_case(known.as_bytes());
         if !is(&self.id) {
@@ -155,7 +154,7 @@ mod tests {
         assert_eq!(history.can_continue(b"?", -1, kept), Err(Refusal::Asked));
         assert_eq!(history.can_continue(id("d").as_bytes(), 101, kept), Err(Refusal::OtherId));
         assert_eq!(history.can_continue(b"", 101, kept), Err(Refusal::OtherId));
-        // There is no second ID, and what INFO shows in its place is none.
+        // INFO's placeholder for a missing second ID is not a valid ID.
         assert_eq!(history.can_continue(NO_ID.as_bytes(), 1, kept), Err(Refusal::OtherId));
     }
 

@@ -1,30 +1,30 @@
-//! What the writes of one core propagate, on its way to the replication executor.
+//! The write log of one shard: propagated commands on their way to the control executor.
 //!
 //! Invariants
-//! - what is appended is complete commands in RESP, in the form that replicas execute
-//! - a batch is closed, and has its number, before any reply or message of its tick leaves; so whoever has seen a write's effect writes with a
-//!   higher number
-//! - numbers are taken from one counter for all cores, without gaps: every number that is taken is sent
-//! - while the log is held, nothing is closed: what comes waits in the open batch
+//! - The log holds only complete RESP commands, in the form that replicas execute.
+//! - A batch is closed and numbered before any reply or message of its tick is sent. A write that depends on an
+//!   observed earlier write therefore gets a higher number.
+//! - All shards take batch numbers from one counter, without gaps: every numbered batch is sent.
+//! - While the log is held, no batch is closed and new commands accumulate in the open batch.
 //!
-//! Knows nothing of offsets: those come into being where batches are merged.
+//! Knows nothing about offsets, which are assigned when batches are merged.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use crate::resp::{Args, write_command};
 
-/// The writes of one tick of one core.
+/// The writes of one shard during one tick.
 #[derive(Clone, Debug, Default)]
 pub struct LogBatch {
-    /// Its place in the one order of all cores' batches; the first is 0.
+    /// The batch's position in the global order of all shards' batches, starting at 0.
     pub number: u64,
-    /// Commands in RESP, one behind the other.
+    /// Concatenated RESP commands.
     pub bytes: Vec<u8>,
-    /// Which database they are in: runs in the order of the bytes.
+    /// The databases of the commands, as runs in byte order.
     pub runs: Vec<Run>,
 }
 
-/// Commands in one database.
+/// Consecutive commands in the same database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub db: u16,
@@ -43,7 +43,7 @@ impl LogBatch {
         self.end_run(db);
     }
 
-    /// Appends one command; mostly that is the bytes its client has sent.
+    /// Appends one command, usually as the exact bytes that its client sent.
     pub fn command(&mut self, db: usize, args: &Args<'_>) {
         match args.clean_frame() {
             Some(frame) => self.bytes.extend_from_slice(frame),
@@ -52,13 +52,13 @@ impl LogBatch {
         self.end_run(db);
     }
 
-    /// Appends one command of these words.
+    /// Appends one command made of `words`.
     pub fn words(&mut self, db: usize, words: &[&[u8]]) {
         write_command(&mut self.bytes, words.len(), words.iter().copied());
         self.end_run(db);
     }
 
-    /// Appends everything of another batch.
+    /// Appends all commands of another batch.
     pub fn extend(&mut self, other: &LogBatch) {
         let mut from = 0;
         for run in &other.runs {
@@ -67,7 +67,7 @@ impl LogBatch {
         }
     }
 
-    /// The runs with their bytes.
+    /// Iterates over the runs as database and bytes.
     pub fn iter(&self) -> impl Iterator<Item = (u16, &[u8])> {
         let mut from = 0;
         self.runs.iter().map(move |run| (run.db, &self.bytes[std::mem::replace(&mut from, run.end)..run.end]))
@@ -82,7 +82,7 @@ impl LogBatch {
     }
 }
 
-/// The writes of one MULTI block or script, which replicas execute as one too.
+/// The writes of one MULTI block or script, which replicas also execute atomically.
 #[derive(Debug, Default)]
 pub struct LogBlock {
     writes: LogBatch,
@@ -100,28 +100,28 @@ impl LogBlock {
     }
 }
 
-/// What the logs of all cores share: the order, and how far the replication executor is behind.
+/// State shared by all shards' logs: the batch counter, and backpressure from the control executor.
 #[derive(Debug, Default)]
 pub struct Sequencer {
     next: AtomicU64,
     /// Bytes that are closed and not merged yet.
     behind_bytes: AtomicUsize,
-    /// Some core holds writers back until there is less.
+    /// A shard has paused writers until the unmerged bytes decrease.
     waited_for: AtomicBool,
-    /// Writers wait whatever there is: the disk is late.
+    /// Writers are paused regardless of the unmerged bytes, because the disk is lagging.
     held: AtomicBool,
 }
 
-/// Bytes that may wait for the replication executor. Beyond, clients that write are not read until half of it is merged.
+/// The limit on bytes waiting for the control executor. Above it, writing clients are not read until half is merged.
 pub const BEHIND_BYTES: usize = 16 << 20;
 
 impl Sequencer {
-    /// The number the next batch will get: all batches before are closed.
+    /// Returns the number of the next batch. All earlier batches are closed.
     pub fn next(&self) -> u64 {
         self.next.load(Ordering::SeqCst)
     }
 
-    /// The replication executor has taken over so many bytes of batches. Whether cores are to be told, as they wait for that.
+    /// Records that the control executor has merged `bytes`. Returns whether waiting shards must be notified.
     pub fn merged(&self, bytes: usize) -> bool {
         let left = self.behind_bytes.fetch_sub(bytes, Ordering::SeqCst) - bytes;
         left <= BEHIND_BYTES / 2
@@ -133,17 +133,17 @@ impl Sequencer {
         self.behind_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether so much waits for the replication executor that writers have to.
+    /// Whether writers must pause, because too much is unmerged or the disk is lagging.
     pub fn is_behind(&self) -> bool {
         self.behind_bytes.load(Ordering::Relaxed) > BEHIND_BYTES || self.held.load(Ordering::Relaxed)
     }
 
-    /// Lets writers wait, or no longer; whether they did before.
+    /// Pauses or resumes writers and returns the previous setting.
     pub fn hold(&self, holds: bool) -> bool {
         self.held.swap(holds, Ordering::SeqCst)
     }
 
-    /// Whether writers who were held back have to wait on. If so, [`Sequencer::merged`] will tell when to ask again.
+    /// Whether paused writers must keep waiting. If so, [`Sequencer::merged`] reports when to check again.
     pub fn wait_on(&self) -> bool {
         self.waited_for.store(true, Ordering::SeqCst);
         self.behind_bytes.load(Ordering::SeqCst) > BEHIND_BYTES / 2 || self.held.load(Ordering::SeqCst)
@@ -153,24 +153,24 @@ impl Sequencer {
 /// Batches whose buffers have grown beyond this are not kept for reuse.
 const KEEP_BYTES: usize = 256 << 10;
 
-/// The write log of one core.
+/// The write log of one shard.
 #[derive(Debug, Default)]
 pub struct Log {
     on: bool,
     held: bool,
     open: LogBatch,
-    /// Of the block at work.
+    /// The writes of the MULTI block or script that is running.
     block: Option<LogBlock>,
 }
 
 impl Log {
-    /// Whether anybody needs what is written.
+    /// Whether writes must be logged.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.on
     }
 
-    /// Turns the log on or off. What is open is dropped where it is turned off: the caller closes first what is to be kept.
+    /// Turns the log on or off. Turning it off drops the open batch, so the caller must close it first to keep it.
     pub fn turn(&mut self, on: bool) {
         self.on = on;
         if !on {
@@ -179,7 +179,7 @@ impl Log {
         }
     }
 
-    /// Holds what comes until [`Log::release`].
+    /// Keeps the current batch open until [`Log::release`].
     pub fn hold(&mut self) {
         self.held = true;
     }
@@ -188,7 +188,7 @@ impl Log {
         self.held = false;
     }
 
-    /// Enters commands in one database, which belong together if they are several. Only while the log is on.
+    /// Logs `count` commands in one database; several commands form an atomic block. The log must be on.
     #[inline]
     pub fn enter(&mut self, count: usize, write: impl FnOnce(&mut LogBatch)) {
         debug_assert!(self.on);
@@ -206,23 +206,23 @@ impl Log {
         }
     }
 
-    /// What is entered from here on belongs to a block that has entered this already.
+    /// Starts or resumes a block: further commands are appended to `block`.
     pub fn begin_block(&mut self, block: LogBlock) {
         self.block = Some(block);
     }
 
-    /// Whether a block is at work.
+    /// Whether commands are being collected in a block.
     #[inline]
     pub fn is_in_block(&self) -> bool {
         self.block.is_some()
     }
 
-    /// What is entered from here on does not belong to the block any more; what the block has entered so far.
+    /// Stops collecting commands in the block and returns it.
     pub fn leave_block(&mut self) -> LogBlock {
         self.block.take().unwrap_or_default()
     }
 
-    /// Enters a whole block, unless the log was turned off since it began.
+    /// Logs a whole block, unless the log was turned off since the block began.
     pub fn enter_block(&mut self, block: LogBlock) {
         if !self.on {
             return;
@@ -238,20 +238,20 @@ impl Log {
         }
     }
 
-    /// Whether [`Log::close`] has something to give.
+    /// Whether [`Log::close`] would return a batch.
     #[inline]
     pub fn is_waiting(&self) -> bool {
         !self.open.is_empty() && !self.held
     }
 
-    /// Takes the open batch with its number.
+    /// Numbers the open batch and returns it.
     pub fn close(&mut self, sequencer: &Sequencer) -> Option<Box<LogBatch>> {
         if !self.is_waiting() {
             return None;
         }
         let keep = self.open.bytes.capacity().min(KEEP_BYTES);
         let mut batch = Box::new(std::mem::take(&mut self.open));
-        // Most ticks of a busy core write about as much as the one before.
+        // A busy shard usually writes about as much as in the previous tick.
         self.open.bytes.reserve(keep.min(batch.bytes.len()));
         sequencer.behind_bytes.fetch_add(batch.bytes.len(), Ordering::Relaxed);
         batch.number = sequencer.next.fetch_add(1, Ordering::SeqCst);
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(other.iter().map(|(db, _)| db).collect::<Vec<_>>(), [3, 0, 3, 0]);
     }
 
-    /// As its client sent it, unless a client that left line ends out would have that passed on, too.
+    /// A command is logged verbatim only if it is well formed, so that bad line ends are not propagated.
     #[test]
     fn a_command_is_written_as_clients_should_send_it() {
         let clean: &[u8] = b"*3\r\n$3\r\nset\r\n$1\r\na\r\n$0\r\n\r\n";
@@ -368,7 +368,7 @@ mod tests {
         assert!(sequencer.is_behind() && sequencer.wait_on());
         assert!(!sequencer.merged(part.len()) && !sequencer.merged(part.len()));
         assert!(!sequencer.is_behind() && sequencer.wait_on());
-        assert!(sequencer.merged(part.len()), "somebody waits");
+        assert!(sequencer.merged(part.len()), "a shard is waiting");
         assert!(!sequencer.wait_on());
     }
 }

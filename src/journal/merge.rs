@@ -1,38 +1,37 @@
-//! The logs of all cores, in the one order of their numbers.
+//! Merges the logs of all shards in the order of their batch numbers.
 //!
 //! Invariants
-//! - batches come out in ascending order without a gap: what arrives early waits for those before it
-//! - every number comes exactly once. A second batch with the same number, or one that is already out, means that two cores were given one
-//!   place in the order: nothing that follows could be trusted, so the process ends
-//! - what waits is bounded by what the cores may have on the way (`log::BEHIND_BYTES`), as each batch has at least one command
+//! - Batches come out in ascending order without a gap: an early batch waits for its predecessors.
+//! - Every number arrives exactly once. A duplicate means that two shards got the same position in the order. Nothing
+//!   after it could be trusted, so the process exits.
+//! - The waiting batches are bounded by `log::BEHIND_BYTES`, because each batch has at least one command.
 //!
-//! Knows nothing of offsets or replicas.
+//! Knows nothing about offsets or replicas.
 
 use std::collections::VecDeque;
 
 use super::log::LogBatch;
 
-/// How far ahead of the next number a batch may be. Far beyond what [`super::log::BEHIND_BYTES`] of the smallest batches make: only a broken
-/// number gets there.
+/// How far ahead of the next number a batch may be. Even [`super::log::BEHIND_BYTES`] of the smallest batches
+/// stay far below it, so only a corrupt number reaches it.
 const MAX_AHEAD: u64 = 1 << 22;
 
 /// Puts batches into the order of their numbers.
 #[derive(Debug, Default)]
 pub struct Merge {
-    /// The number that comes out next: that of `waiting[0]`.
+    /// The next number to come out, which is the number of `waiting[0]`.
     next: u64,
-    /// Indexed by the distance to `next`; a gap is `None`. The last one is there.
+    /// Indexed by the distance to `next`; a gap is `None`. The last element is always `Some`.
     #[allow(clippy::vec_box)] // they arrive boxed
     waiting: VecDeque<Option<Box<LogBatch>>>,
 }
 
 impl Merge {
-    /// The number that comes out next: all before are out.
+    /// Returns the next number to come out. All earlier batches have been popped.
     pub fn next_number(&self) -> u64 {
         self.next
     }
 
-    /// Takes a batch in.
     pub fn push(&mut self, batch: Box<LogBatch>) {
         let number = batch.number;
         assert!(number >= self.next, "log batch {number} came after batch {} was merged", self.next);
@@ -46,7 +45,7 @@ impl Merge {
         assert!(before.is_none(), "two log batches have the number {number}");
     }
 
-    /// The next batch, if it is here.
+    /// Returns the next batch in order, if it has arrived.
     pub fn pop(&mut self) -> Option<Box<LogBatch>> {
         let batch = self.waiting.front_mut()?.take()?;
         self.waiting.pop_front();
@@ -54,7 +53,7 @@ impl Merge {
         Some(batch)
     }
 
-    /// Batches that wait for one before them.
+    /// Counts the batches that are waiting for a predecessor.
     pub fn waiting(&self) -> usize {
         self.waiting.iter().flatten().count()
     }
@@ -103,7 +102,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the order of arrival, and whenever it is looked, the numbers come out as they were taken.
+        /// Batches come out in numeric order for any arrival order and any timing of `pop`.
         #[test]
         fn any_order_of_arrival_comes_out_in_order(
             order in Just((0..64u64).collect::<Vec<_>>()).prop_shuffle(),

@@ -1,10 +1,11 @@
-//! The one ordered log of what all cores write, and its end that is kept for those who follow it.
+//! The journal: one ordered log of the writes of all shards, with a backlog for its readers.
 //!
-//! Each core closes its batch of a tick, which gets a number, before anything of that tick leaves ([`log`]); batches are put in the order of their numbers
-//! ([`merge`]); as bytes with offsets they belong to a [`history`], and the last of them are kept in the [`backlog`]. Readers register with the [`stream`] as
-//! followers: it is on while there is one, and keeps what the slowest needs.
+//! Each shard closes and numbers a tick's batch before it sends any output of that tick ([`log`]). Batches are ordered
+//! by number ([`merge`]). Their bytes get offsets in a [`history`], and the latest are kept in the [`backlog`]. Readers
+//! register with the [`stream`] as followers. The stream is on while it has a follower, and keeps the bytes that the
+//! slowest one needs.
 //!
-//! Knows nothing of who reads it.
+//! Knows nothing about the readers.
 
 pub mod backlog;
 pub mod history;

@@ -1,14 +1,17 @@
-//! The replication stream: where the writes of all cores become bytes with offsets.
+//! The replication stream, which turns the writes of all shards into bytes with offsets.
+//!
+//! A cut is the point in the stream at which a snapshot is taken.
 //!
 //! Invariants
-//! - the backlog's end is the history's offset
-//! - the database that a command is in was selected before it in the stream, and once more behind every place where a replica may begin to
-//!   read after a snapshot
-//! - while a cut is awaited, the offset of every batch's beginning is known, and nothing from there on is dropped
-//! - nothing is dropped that a [`Follower`] still needs, and the stream is on while there is one
+//! - The backlog ends at the history's offset.
+//! - Every command is preceded by a SELECT of its database. The SELECT is repeated after every point where a replica
+//!   may start reading after a snapshot.
+//! - While a cut is awaited, the start offset of every new batch is recorded and none of these batches is dropped.
+//! - No byte that a [`Follower`] needs is dropped, and the stream is on while it has a follower.
 //!
-//! Without a backlog the stream is off: nothing is written here, and the offset stands still. The first follower or cut turns it on. It stays on after the
-//! last one has gone, for replicas that come back, until [`Stream::free`] (`repl-backlog-ttl`).
+//! Without a backlog the stream is off: nothing is written and the offset does not advance. The first follower or cut
+//! turns it on. It stays on after the last follower leaves, for replicas that reconnect, until [`Stream::free`]
+//! (`repl-backlog-ttl`).
 
 use slab::Slab;
 
@@ -19,31 +22,31 @@ use super::merge::Merge;
 use crate::base::random::random_hex;
 use crate::resp::write_command;
 
-/// A batch of this size whose bytes are in one database is not copied.
+/// A batch of at least this size that uses only one database is moved into the backlog without copying.
 const LARGE_BATCH_BYTES: usize = 32 << 10;
 
 /// Where in the stream a snapshot was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CutAt {
-    /// Everything in batches below this number is in the snapshot, nothing else.
+    /// The snapshot contains exactly the batches below this number.
     Number(u64),
-    /// On a replica: everything up to this offset is, and the stream goes on in this database.
+    /// On a replica: the snapshot contains everything up to `offset`, and the stream continues in database `db`.
     Offset { offset: u64, db: u32 },
 }
 
-/// What is known of where a snapshot may be cut, until it is.
+/// The candidate positions of a cut that has been requested but not yet located.
 struct Awaited {
     /// The number of the batch at `begins[0]`.
     number: u64,
-    /// The offset before each batch that came meanwhile.
+    /// The start offset of each batch merged since the request.
     begins: Vec<u64>,
-    /// The offset when the snapshot was asked for.
+    /// The offset when the snapshot was requested.
     from: u64,
-    /// The cut is before this batch, which is still to come.
+    /// The cut precedes the batch with this number, which has not been merged yet.
     at: Option<u64>,
 }
 
-/// A registered reader of the stream. To be given back with [`Stream::unregister`].
+/// A registered reader of the stream. It must be released with [`Stream::unregister`].
 #[derive(Debug)]
 #[must_use]
 pub struct Follower(usize);
@@ -53,12 +56,12 @@ pub struct Stream {
     merge: Merge,
     backlog: Option<Backlog>,
     backlog_bytes: u64,
-    /// The backlog has everything from its start on; otherwise it was made for a cut that is still to come.
+    /// The backlog is complete from its start. False if it was created for a cut that is still pending.
     live: bool,
-    /// The database that the stream is in; `None` when that is not to be relied on.
+    /// The stream's current database; `None` forces a SELECT before the next command.
     selected: Option<u16>,
     awaited: Option<Awaited>,
-    /// Bytes of batches since [`Stream::take_merged`].
+    /// Batch bytes merged since the last [`Stream::take_merged`].
     merged: usize,
     /// For each follower, the offset from which it needs the stream.
     followers: Slab<u64>,
@@ -83,7 +86,7 @@ impl Stream {
         &self.history
     }
 
-    /// The backlog, if it can be relied on.
+    /// Returns the backlog if it is complete.
     pub fn backlog(&self) -> Option<&Backlog> {
         self.backlog.as_ref().filter(|_| self.live)
     }
@@ -108,9 +111,9 @@ impl Stream {
         std::mem::take(&mut self.merged)
     }
 
-    // What comes in
+    // Input
 
-    /// Takes the writes of a core in. Gives the offset of the cut if it was waiting for these.
+    /// Adds a shard's batch. Returns the offset of the cut if this batch resolves it.
     pub fn push(&mut self, batch: Box<LogBatch>) -> Option<u64> {
         self.merge.push(batch);
         let mut cut = self.cut_is_next();
@@ -153,7 +156,7 @@ impl Stream {
         }
     }
 
-    /// Appends whole commands, or any bytes of the own primary's stream.
+    /// Appends whole commands, or on a replica any bytes of its primary's stream.
     pub fn append(&mut self, bytes: &[u8]) {
         if let Some(backlog) = &mut self.backlog {
             backlog.append(bytes);
@@ -168,17 +171,17 @@ impl Stream {
         }
     }
 
-    /// A replica begins to read here that knows of no database.
+    /// Forces a SELECT before the next command, for a replica that starts reading here.
     pub fn select_again(&mut self) {
         self.selected = None;
     }
 
     // Cuts
 
-    /// A snapshot is asked for: from now on every batch may be the first behind the cut.
+    /// Prepares for a requested snapshot: any later batch may be the first after the cut.
     pub fn await_cut(&mut self) {
         if self.backlog.is_none() {
-            // What was written since the last backlog is not counted by offsets, so they mean nothing to anybody.
+            // Offsets did not count the writes made without a backlog, so the old history cannot be continued.
             self.history.renew(random_hex());
             self.backlog = Some(Backlog::new(self.backlog_bytes, self.history.offset()));
             self.live = false;
@@ -187,7 +190,8 @@ impl Stream {
             Some(Awaited { number: self.merge.next_number(), begins: Vec::new(), from: self.offset(), at: None });
     }
 
-    /// The snapshot was taken there. Gives the offset if it is known already, otherwise [`Stream::push`] will.
+    /// Records where the snapshot was taken. Returns the offset if already known; otherwise [`Stream::push`] returns
+    /// it.
     pub fn cut(&mut self, at: CutAt) -> Option<u64> {
         let awaited = self.awaited.as_mut()?;
         self.live = true;
@@ -197,7 +201,7 @@ impl Stream {
                 Some(offset)
             }
             CutAt::Number(number) => {
-                let place = number.checked_sub(awaited.number).expect("a cut lies behind the moment it was asked for");
+                let place = number.checked_sub(awaited.number).expect("a cut is never earlier than its request");
                 if let Some(offset) = awaited.begins.get(place as usize) {
                     let offset = *offset;
                     self.awaited = None;
@@ -219,7 +223,7 @@ impl Stream {
         Some(self.history.offset())
     }
 
-    /// There will be no cut.
+    /// Cancels the awaited cut.
     pub fn no_cut(&mut self) {
         self.awaited = None;
         if !self.live && !self.is_followed() {
@@ -254,7 +258,7 @@ impl Stream {
         self.followers[follower.0]
     }
 
-    /// The lowest offset that is needed. An awaited cut stands for the followers that will begin there.
+    /// Returns the lowest offset still needed. An awaited cut counts for the followers that will start there.
     fn needed(&self) -> Option<u64> {
         let cut = self.awaited.as_ref().map(|awaited| awaited.from);
         self.followers.iter().map(|(_, offset)| *offset).chain(cut).min()
@@ -267,7 +271,7 @@ impl Stream {
 
     // Roles
 
-    /// Nobody has read from the backlog for long: the log will be turned off, so what follows is no part of this history.
+    /// Frees a backlog that has long been unused. The log will be turned off, so a new history starts.
     pub fn free(&mut self) {
         debug_assert!(!self.is_followed());
         self.history.renew(random_hex());
@@ -275,7 +279,7 @@ impl Stream {
         self.live = false;
     }
 
-    /// The node is a primary from now on.
+    /// Starts a new history because the node has become a primary.
     pub fn promote(&mut self) {
         self.history.shift(random_hex());
         self.selected = None;
@@ -284,14 +288,14 @@ impl Stream {
         }
     }
 
-    /// The data are those of another history.
+    /// Replaces the history after a data set of another history was loaded.
     pub fn adopt(&mut self, id: String, offset: u64) {
         self.awaited = None;
         self.history.adopt(id, offset);
         self.start_backlog();
     }
 
-    /// The history goes on, from `offset` on under this ID; whether that is a new one.
+    /// Continues the history under `id` from `offset` on. Returns whether the ID changed.
     pub fn follow(&mut self, id: &str, offset: u64) -> bool {
         let before = self.history.id().to_owned();
         self.history.follow(id, offset);
@@ -306,20 +310,20 @@ impl Stream {
         self.live = true;
     }
 
-    // What goes out
+    // Output
 
-    /// Whether a replica can go on from byte `asked` of history `id`; the offset it is at.
+    /// Checks whether a replica can resume at byte `asked` of history `id`, and returns its offset.
     pub fn can_continue(&self, id: &[u8], asked: i64) -> Result<u64, Refusal> {
         let kept = self.backlog().map(|backlog| (backlog.start() + 1, backlog.end() + 1));
         self.history.can_continue(id, asked, kept)
     }
 
-    /// For reading: also a backlog whose cut is still to come has what follows a cut.
+    /// Returns the backlog for reading, even if its cut is still pending: it holds all bytes after that cut.
     pub fn bytes(&self) -> Option<&Backlog> {
         self.backlog.as_ref()
     }
 
-    /// Drops what no follower needs, beyond the size of the backlog.
+    /// Drops the bytes that exceed the backlog size and that no follower needs.
     pub fn trim(&mut self) {
         let needed = self.needed().unwrap_or(self.offset());
         if let Some(backlog) = &mut self.backlog {
