@@ -1,29 +1,32 @@
-//! Lines between the commands of an append-only file that begin with `#`: Redis passes over them, up to [`MAX_LINE_BYTES`].
+//! AOF annotations: lines between commands that start with `#`. Redis skips them, up to [`MAX_LINE_BYTES`] each.
 
 use crate::journal::history::MAX_OFFSET;
 use crate::rdb::StreamPosition;
 use crate::resp::write_command;
 
-/// The longest line that Redis takes for one, with its end.
+/// The longest annotation that Redis accepts, including the line end.
 pub const MAX_LINE_BYTES: usize = 1023;
 
 const TIME: &str = "#TS:";
 const POSITION: &str = "#REPL:";
 const CLOSED: &str = "#REPL-END";
 
-/// What a line says of the commands behind it.
+/// Metadata about the commands that follow the line.
 #[derive(Clone, Copy, Debug)]
 pub enum Annotation<'a> {
-    /// `#TS:<seconds>`, as Redis writes it with `aof-timestamp-enabled`: they were run at that time or later.
+    /// `#TS:<seconds>`, as Redis writes it with `aof-timestamp-enabled`: the following commands ran at that time or
+    /// later.
     Time { unix_s: u64 },
-    /// `#REPL:<replication ID>:<offset>:<database>`: their bytes are those of that replication stream from that offset on. Only of Basalt. A database other than 0
-    /// is selected behind it by a command that is no part of the stream: [`selecting`].
+    /// `#REPL:<replication ID>:<offset>:<database>`: the following bytes are that replication stream from that offset
+    /// on. Specific to Basalt. For a database other than 0, the line is followed by a SELECT that is not part of the
+    /// stream; see [`select_command`].
     Position(StreamPosition<'a>),
-    /// `#REPL-END`: Basalt stopped appending here. It resumes with a position, so commands without one were appended by another server.
+    /// `#REPL-END`: Basalt stopped appending here. It resumes with a position, so commands without one were appended by
+    /// another server.
     Closed,
 }
 
-/// What brings whoever reads the file to the database that the stream is in.
+/// Returns the SELECT that switches a reader of the file to `db`; empty for database 0.
 pub fn selecting(db: u64) -> Vec<u8> {
     let mut command = Vec::new();
     if db > 0 {
@@ -33,7 +36,7 @@ pub fn selecting(db: u64) -> Vec<u8> {
 }
 
 impl<'a> Annotation<'a> {
-    /// Appends the line, and what belongs to it.
+    /// Appends the line, and for a position its SELECT.
     pub fn write(&self, out: &mut Vec<u8>) {
         let line = match self {
             Annotation::Time { unix_s } => format!("{TIME}{unix_s}\r\n"),
@@ -48,7 +51,7 @@ impl<'a> Annotation<'a> {
         }
     }
 
-    /// What a line says, which may have its end; `None` if nothing that is known here.
+    /// Parses a line with or without its line end. Returns `None` for an unknown or malformed annotation.
     pub fn parse(line: &'a [u8]) -> Option<Annotation<'a>> {
         let line = str::from_utf8(line).ok()?.trim_end_matches(['\r', '\n']);
         if line == CLOSED {

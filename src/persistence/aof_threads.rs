@@ -1,10 +1,10 @@
-//! The threads with the append-only file. They take jobs in their order, and several may wait for the disk at a time: what comes while one sync is under way is
-//! appended and synced beside it.
+//! The I/O threads of the append-only file. They take jobs in order. Several can wait for the disk at once, so data
+//! that arrives during a sync is appended and synced concurrently.
 //!
 //! Invariants
-//! - the file has what the jobs brought, in their order; behind one that has failed nothing is appended before [`Job::Recover`]
-//! - a sync counts only if everything that was appended before it began is on disk
-//! - everything but appending is done while no sync is under way
+//! - The file holds the jobs' bytes in job order. After a failed job nothing is appended until [`Job::Recover`].
+//! - A sync succeeds only if everything appended before it began is on disk.
+//! - Jobs other than appends run only while no sync is in flight.
 
 use std::fs::File;
 use std::io;
@@ -19,32 +19,33 @@ use crate::persistence::{AppendOnly, Disk};
 use crate::resp::Out;
 use crate::runtime::Signal;
 
-/// Syncs that may be under way at a time. A client waits for its own, not for the rest of another before that; disks do some of them together.
+/// The maximum number of syncs in flight. Overlap spares a client the wait for an earlier sync, and disks can combine
+/// concurrent syncs.
 pub const SYNCS: usize = 3;
 
-/// Where the files are.
+/// The location of the files.
 #[derive(Clone)]
 pub struct Names {
     pub folder: String,
     pub file: String,
 }
 
-/// `at` is an offset in the stream, `base` the number of the base that a job is for.
+/// Work for the I/O threads. `at` is a stream offset, and `base` the number of the base that the job concerns.
 pub enum Job {
-    /// The stream up to `at`.
+    /// Appends the stream up to `at`.
     Append {
         note: Vec<u8>,
         out: Out,
         at: u64,
         sync: Sync,
     },
-    /// A file anew, whose base is still to be written; `head` begins what follows that.
+    /// Starts a new append-only file whose base is not written yet. Its first increment starts with `head`.
     Begin {
         head: Vec<u8>,
         at: u64,
         base: u64,
     },
-    /// The same, while the old file still counts.
+    /// Starts an increment with `head` for a rewrite. The existing files stay valid until the new base is finished.
     Increment {
         head: Vec<u8>,
         at: u64,
@@ -54,7 +55,7 @@ pub enum Job {
         base: u64,
     },
     AbandonBase,
-    /// Puts right what an error has left.
+    /// Repairs the file after an error.
     Recover,
 }
 
@@ -62,12 +63,12 @@ pub enum Job {
 pub enum Sync {
     No,
     Yes,
-    /// Somebody waits for it to be written, and hears of that before it is on disk.
+    /// Syncs, but reports the write first, because a reader waits only for the write.
     Late,
 }
 
 impl Job {
-    /// Its name for the latency monitor.
+    /// Returns the job's event name for the latency monitor.
     fn event(&self) -> &'static str {
         match self {
             Job::Append { sync: Sync::Yes, .. } => "aof-fsync-always",
@@ -82,7 +83,7 @@ pub struct Done {
     /// For the latency monitor.
     pub event: &'static str,
     pub took: Duration,
-    /// The job's.
+    /// The ticket with which the job was submitted.
     pub ticket: u64,
     pub base: Option<u64>,
     pub result: Result<Outcome, String>,
@@ -94,24 +95,25 @@ pub struct Done {
 
 pub enum Outcome {
     Appended,
-    /// The base is to be written there.
+    /// The path to which the base must be written.
     BaseAt(PathBuf),
     BaseFinished,
     BaseAbandoned,
-    /// The file ends there in the stream.
+    /// The stream offset at which the repaired file ends.
     Recovered(u64),
 }
 
 pub struct AofThreads {
     jobs: Sender<(u64, Job)>,
     done: Receiver<Done>,
-    /// It ends behind the others, and they when `jobs` is gone, behind the last one.
+    /// The thread that exits last. The threads exit once `jobs` is dropped and drained.
     thread: JoinHandle<()>,
     written: Arc<AtomicU64>,
 }
 
 impl AofThreads {
-    /// `files` have the stream up to `at`. `before`: the threads that these take over from. `signal` is raised when there is something to be seen.
+    /// Starts the threads. `files` hold the stream up to `at`. `before` is the previous set of threads, which is joined
+    /// first. `signal` is raised whenever there is progress.
     pub fn start(
         before: Option<JoinHandle<()>>,
         signal: Arc<Signal>,
@@ -132,11 +134,11 @@ impl AofThreads {
             signal,
         };
         let thread = thread::Builder::new().name(NAME.to_owned()).spawn(move || {
-            // If it has panicked that is on record, and it is gone.
+            // A panic of the previous threads has been logged already.
             let _ = before.map(JoinHandle::join);
             thread::scope(|scope| {
                 for _ in 1..SYNCS {
-                    // Where there can be no more threads, there are fewer syncs at a time.
+                    // If no more threads can be spawned, fewer syncs overlap.
                     let _ = thread::Builder::new().name(NAME.to_owned()).spawn_scoped(scope, || common.run(&sender));
                 }
                 common.run(&sender);
@@ -145,22 +147,22 @@ impl AofThreads {
         Ok(AofThreads { jobs, done, thread, written })
     }
 
-    /// Lets them end; for those that take over.
+    /// Lets the threads exit after their last job, and returns the handle for their successors to join.
     pub fn end(self) -> JoinHandle<()> {
         self.thread
     }
 
     pub fn give(&self, ticket: u64, job: Job) {
-        // They are there, unless they have panicked; then nothing is answered any more, and who writes waits.
+        // Sending fails only if the threads have panicked. Then no job completes any more and writers wait.
         let _ = self.jobs.send((ticket, job));
     }
 
-    /// What is done since the last call.
+    /// Returns the jobs completed since the last call.
     pub fn done(&self) -> Vec<Done> {
         self.done.try_iter().collect()
     }
 
-    /// How much of the stream the file has, on disk or not.
+    /// Returns the stream offset up to which the file is written, though not necessarily synced.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
@@ -168,10 +170,10 @@ impl AofThreads {
 
 const CLOSED: &str = "the append-only file is not open";
 
-/// What the threads share.
+/// State shared by the threads.
 struct Common {
     names: Names,
-    /// Held by the thread whose turn it is, until it has appended.
+    /// Held by the thread that takes the next job until it has appended, which keeps jobs in order.
     jobs: Mutex<Receiver<(u64, Job)>>,
     work: Mutex<Work>,
     sync_ended: Condvar,
@@ -181,16 +183,16 @@ struct Common {
 
 struct Work {
     files: Option<AppendOnly<Disk>>,
-    /// The file has the stream up to there, and on disk for certain.
+    /// The stream offsets up to which the file is written and synced.
     appended: u64,
     synced: u64,
-    /// Those under way.
+    /// The number of syncs in flight.
     syncs: usize,
-    /// The error behind which nothing is appended.
+    /// The error that blocks further appends.
     broken: Option<String>,
 }
 
-/// A thread's own way to the file that is appended to. The kernel tells each of an error once.
+/// A thread's own descriptor for the current increment. The kernel reports a write error once per open file.
 #[derive(Default)]
 struct OwnTail(Option<(u64, File)>);
 
@@ -202,14 +204,14 @@ impl Common {
     fn run(&self, done: &Sender<Done>) {
         let mut tail = OwnTail::default();
         while let Some(answer) = self.next(&mut tail) {
-            // The job counts, also where nobody wants to know of it any more.
+            // The job is carried out even if its result is no longer awaited.
             if done.send(answer).is_ok() {
                 self.signal.raise();
             }
         }
     }
 
-    /// Does the next job as soon as it is there; `None` when there will be none.
+    /// Waits for the next job and runs it. Returns `None` once the channel is closed.
     fn next(&self, tail: &mut OwnTail) -> Option<Done> {
         let jobs = lock(&self.jobs);
         let (ticket, job) = jobs.recv().ok()?;
@@ -218,7 +220,7 @@ impl Common {
         let (base, result) = match job {
             Job::Append { note, out, at, sync } => {
                 if sync != Sync::No && !tail.is_current(&work) {
-                    // What another thread has been told of, and has not said yet, must not be missed.
+                    // Another thread may have received an error that it has not recorded yet.
                     work = self.await_syncs(work);
                 }
                 let mut result = work.append(tail, &note, &out, at, sync);
@@ -270,7 +272,7 @@ impl OwnTail {
 }
 
 impl Work {
-    /// Appends, and begins a sync if there is to be one: the file, and what is told at its end.
+    /// Appends, and begins a sync if requested. Returns the file to sync and the length to pass to `end_sync`.
     fn append<'t>(
         &mut self,
         tail: &'t mut OwnTail,
@@ -304,18 +306,18 @@ impl Work {
         Ok(())
     }
 
-    /// Takes nothing more until that is put right. The text of the error.
+    /// Blocks appends until recovery, and returns the error text.
     fn fail(&mut self, error: &io::Error) -> String {
         self.broken.get_or_insert_with(|| error.to_string()).clone()
     }
 
-    /// Makes the file sound, and all of it synced. Where it ends in the stream.
+    /// Repairs and syncs the file. Returns the stream offset at which it ends.
     fn recover(&mut self) -> io::Result<u64> {
         if let Some(files) = &mut self.files {
             if files.roll_back()? > 0 {
                 self.appended = self.synced;
             }
-            // Without an error of the file itself nothing was rolled back, and nothing synced.
+            // If the file itself had no error, nothing was rolled back or synced.
             if files.unsynced_bytes() > 0 {
                 files.sync()?;
             }
@@ -324,7 +326,7 @@ impl Work {
         Ok(self.appended)
     }
 
-    /// Does what is not an append.
+    /// Runs any job other than an append.
     fn run(&mut self, job: Job, names: &Names) -> (Option<u64>, Result<Outcome, String>) {
         let text = |error: io::Error| error.to_string();
         match (job, &mut self.files) {
@@ -344,7 +346,7 @@ impl Work {
                     (Some(base), Ok(Outcome::BaseAt(place)))
                 }
                 Err(error) if files.is_sound() => {
-                    // It has synced the old increment, so a roll-back stops here.
+                    // The old increment has been synced, so a rollback stops here.
                     self.synced = self.appended;
                     (Some(base), Err(error.to_string()))
                 }
@@ -358,7 +360,7 @@ impl Work {
                 (None, Ok(Outcome::BaseAbandoned))
             }
             (Job::Recover, _) => (None, self.recover().map(Outcome::Recovered).map_err(text)),
-            (Job::Append { .. }, _) => unreachable!("appends have a way of their own"),
+            (Job::Append { .. }, _) => unreachable!("appends are handled by Common::next"),
         }
     }
 }
@@ -367,7 +369,8 @@ impl Work {
 mod tests {
     use super::*;
 
-    /// After `first_error` and then a failed sync, the offset to go on from is the length of the file: else bytes would be missing, or there twice.
+    /// Checks that after `first_error` and a failed sync, the resume offset equals the file length. Otherwise bytes
+    /// would be lost or duplicated.
     fn goes_on_where_the_file_ends(name: &str, first_error: impl Fn(&mut Work, &std::path::Path)) {
         let dir = std::env::temp_dir().join(format!("basalt-{name}-{}", std::process::id()));
         let files = AppendOnly::create(Disk::new(&dir), "d", "f", b"REDIS", b"").unwrap();

@@ -1,10 +1,11 @@
-//! When the append-only file is written and synced (`appendfsync`). It follows the journal's stream, and hands what is due to threads.
+//! Decides when the append-only file is written and synced (`appendfsync`). It follows the journal's stream and submits
+//! jobs to the I/O threads.
 //!
 //! Invariants
-//! - the file has the stream's bytes, all of them from the place of its base on, in their order
-//! - nothing is forgotten here before the file has it on disk for certain. After an error it is handed over once more
-//! - few hand-overs at a time: what comes meanwhile goes together with the next
-//! - a new base and the increment behind it meet at the cut of the base's snapshot, exactly
+//! - The file holds all bytes of the stream from its base's position on, in order.
+//! - Bytes stay in the backlog until they are synced. After an error they are submitted again.
+//! - Few jobs are in flight at a time. Bytes that arrive meanwhile are grouped into the next job.
+//! - A new base and its first increment meet exactly at the cut of the base's snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,57 +20,57 @@ use crate::rdb::StreamPosition;
 use crate::resp::Out;
 use crate::runtime::Signal;
 
-/// The most that is handed over at once.
+/// The maximum size of one append job.
 const MOST_BYTES: u64 = 8 << 20;
-/// The ends of batches are remembered at least this far apart.
+/// The minimum distance between recorded batch ends.
 const MARK_BYTES: u64 = 256 << 10;
-/// From so much on it is handed over at once, whoever waits for it or not.
+/// This many pending bytes are submitted at once, even if nothing waits for them.
 const MANY_BYTES: u64 = 1 << 20;
-/// How long less than that waits where nobody does.
+/// How long smaller amounts accumulate when nothing waits for them.
 const GATHER: Duration = Duration::from_millis(100);
 
-/// Syncs overlap only on a disk that takes longer than this for one. On a quicker one that makes the groups smaller, and costs more processor time than it
-/// saves waiting.
+/// Syncs overlap only if one takes longer than this. On a faster disk, overlap shrinks the groups and costs more CPU
+/// time than it saves in waiting.
 const SLOW_SYNC: Duration = Duration::from_millis(2);
 /// `appendfsync everysec`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// `appendfsync no`: what is not on disk is kept in memory, so it cannot be left to the kernel for ever.
+/// `appendfsync no`: unsynced bytes stay in memory, so syncing cannot be left to the kernel indefinitely.
 const LAZY_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 const LAZY_SYNC_BYTES: u64 = 32 << 20;
-/// A write or a sync that takes longer than this holds up who writes.
+/// A write or sync that takes longer than this pauses writers.
 const LATE_SYNC: Duration = Duration::from_secs(2);
-/// So much may wait for the thread; it is kept in memory.
+/// The limit on bytes held in memory for the I/O threads.
 pub const MOST_WAITING_BYTES: u64 = 64 << 20;
-/// Replicas do not wait longer than that for what clients have been told of.
+/// The longest that a slow write keeps acknowledged commands from replicas.
 const SLOW_WRITE: Duration = Duration::from_millis(200);
-/// How soon is tried again what has failed.
+/// The delay before a failed job is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// What was handed over and is not answered.
+/// A job that was submitted and has not completed.
 struct Flight {
     ticket: u64,
-    /// Where it ends in the stream, which is the end of all batches below the number.
+    /// The stream offset at which the job ends, which is also the end of all batches below `number`.
     end: u64,
     number: u64,
     syncs: bool,
-    /// Nothing is handed over before its answer.
+    /// No other job is submitted until this one completes.
     is_alone: bool,
     began: Instant,
 }
 
-/// What is to be done before anything is appended behind an error.
+/// The state of the recovery that must precede any append after an error.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Repair {
     None,
     Wanted,
-    /// It is under way, or has failed, and is tried again then.
+    /// Recovery is running or has failed, and is retried at this time.
     Later(Instant),
 }
 
-/// Where a new base and the stream behind it are to meet.
+/// The point where a new base ends and its first increment starts.
 enum Meeting {
     None,
-    /// At this offset or later.
+    /// The cut will be at this offset or later.
     Awaited {
         from: u64,
     },
@@ -81,14 +82,15 @@ enum Meeting {
 
 pub struct AofWriter {
     threads: AofThreads,
-    /// The first is the oldest.
+    /// Jobs in flight, oldest first.
     flights: VecDeque<Flight>,
     tickets: u64,
-    /// The file counts: what is appended to it survives.
+    /// The file has a base, so appended data survives a restart.
     pub is_whole: bool,
-    /// It follows the stream; before its first base is cut, and while the data are another node's, it does not.
+    /// The writer follows the stream. False before the first base is cut and while the data set is being replaced by
+    /// another node's.
     pub follows: bool,
-    /// The stream up to there is with the thread, or in the file; and on disk.
+    /// The stream offsets up to which bytes are submitted and synced.
     given: u64,
     synced: u64,
     /// All batches below this are on disk.
@@ -101,15 +103,15 @@ pub struct AofWriter {
     /// How long a sync takes: a moving average.
     sync_time: Duration,
     noted_s: u64,
-    /// Where the last hand-over ended that ended with a whole command. Only there may a note follow.
+    /// The end of the last job that ended on a command boundary. An annotation may be inserted only there.
     whole_end: u64,
-    /// Ends of batches beyond what was handed over, each with the number of the next batch; not all of them.
+    /// A sample of the batch ends not yet submitted, each with the number of the next batch.
     marks: VecDeque<(u64, u64)>,
-    /// The history that the file has been told of last.
+    /// The replication ID last written to the file.
     id: String,
-    /// The last hand-over was [`Annotation::Closed`].
+    /// The last job wrote [`Annotation::Closed`].
     is_closed: bool,
-    /// Why the last hand-over has failed, and when to try again.
+    /// The error of the last job and when it occurred, which times the retry.
     pub failed: Option<(String, Instant)>,
     repair: Repair,
     pub size: u64,
@@ -117,7 +119,8 @@ pub struct AofWriter {
 }
 
 impl AofWriter {
-    /// Goes on with these files, which have the stream up to `offset`; without them it begins with a base that is to be written.
+    /// Resumes `files`, which hold the stream up to `offset`. Without files, the writer starts with a base that is
+    /// still to be written.
     pub fn start(
         before: Option<JoinHandle<()>>,
         signal: Arc<Signal>,
@@ -154,14 +157,15 @@ impl AofWriter {
         })
     }
 
-    /// Ends it, once the rest of the stream is written and synced; the next one begins behind that.
+    /// Stops the writer once the rest of the stream is written and synced. The next writer joins the returned handle
+    /// first.
     pub fn end(mut self, stream: &Stream) -> JoinHandle<()> {
         self.append_rest(stream);
         self.close();
         self.threads.end()
     }
 
-    /// Hands over all that the file lacks of the stream. Only before [`Self::end`] or [`Self::suspend`].
+    /// Submits the rest of the stream. Call it only before [`Self::end`] or [`Self::suspend`].
     pub fn append_rest(&mut self, stream: &Stream) {
         if let Some(backlog) = stream.bytes().filter(|_| self.is_whole && self.repair == Repair::None) {
             let mut out = Out::default();
@@ -171,7 +175,8 @@ impl AofWriter {
         }
     }
 
-    /// Marks the end of what this node has appended, unless the file cannot take a note now. Appending may resume afterwards.
+    /// Marks the end of this node's appends, unless an annotation cannot be written at this point. Appending may resume
+    /// afterwards.
     pub fn close(&mut self) {
         let is_sound = self.is_whole && self.failed.is_none() && self.repair == Repair::None;
         if self.is_closed || !is_sound || self.given != self.whole_end {
@@ -185,7 +190,7 @@ impl AofWriter {
         self.id.clear();
     }
 
-    /// What of the stream is not on disk for certain begins there.
+    /// Returns the first stream offset that is not yet safely on disk.
     pub fn needs(&self) -> Option<u64> {
         match self.meeting {
             _ if self.follows => Some(self.synced),
@@ -194,8 +199,10 @@ impl AofWriter {
         }
     }
 
-    /// How far replicas may be: not beyond what this node finds again if its process ends, or its machine where clients wait for the disk, too. A disk that
-    /// fails or is slow does not keep from them what clients have been told of.
+    /// Returns the offset up to which the stream may be sent to replicas.
+    ///
+    /// Replicas must not get ahead of what this node would recover after a process crash, or with `appendfsync always`
+    /// after a power loss. A failing or slow disk does not keep acknowledged writes from them.
     pub fn sendable(&self, policy: AppendFsync) -> u64 {
         let is_slow = || {
             let holds_up = |flight: &&Flight| flight.is_alone || flight.end > self.threads.written();
@@ -209,19 +216,19 @@ impl AofWriter {
         }
     }
 
-    /// Whether who writes has to wait for the disk.
+    /// Whether writers must wait for the disk.
     pub fn is_late(&self, stream: &Stream) -> bool {
         let unwritten = stream.offset().saturating_sub(self.threads.written());
         let is_slow = self.flights.front().is_some_and(|flight| flight.began.elapsed() > LATE_SYNC);
         is_slow || (self.follows && self.is_whole && unwritten > MOST_WAITING_BYTES)
     }
 
-    /// Bytes that the file does not have yet.
+    /// Returns the number of stream bytes that are not synced yet.
     pub fn behind(&self, stream: &Stream) -> u64 {
         if self.follows { stream.offset().saturating_sub(self.synced) } else { 0 }
     }
 
-    /// Whether nothing is to be done, as far as the disk takes it.
+    /// Whether no work remains, apart from work that a failing disk rejects.
     pub fn is_at_rest(&self, stream: &Stream) -> bool {
         let has_failed = self.failed.is_some() && self.repair != Repair::Wanted;
         self.flights.is_empty() && (has_failed || self.behind(stream) == 0)
@@ -231,13 +238,13 @@ impl AofWriter {
         self.flights.iter().any(|flight| flight.syncs)
     }
 
-    /// Hands over a job that the stream does not wait for.
+    /// Submits a job without tracking it as in flight.
     fn give(&mut self, job: Job) {
         self.tickets += 1;
         self.threads.give(self.tickets, job);
     }
 
-    /// One that the stream waits for, and that ends where `given` is now.
+    /// Submits a job that ends at the current `submitted` offset, and tracks it as in flight.
     fn give_in_turn(&mut self, job: Job, number: u64, syncs: bool) {
         let is_alone = !matches!(job, Job::Append { .. });
         self.give(job);
@@ -249,12 +256,12 @@ impl AofWriter {
 
     // A new base
 
-    /// The cut of a new base is awaited: what comes from here on may belong behind it.
+    /// Prepares for the cut of a new base: bytes after `from` may belong to its increment.
     pub fn await_cut(&mut self, from: u64) {
         self.meeting = Meeting::Awaited { from };
     }
 
-    /// It is there.
+    /// Records the position of the awaited cut.
     pub fn cut(&mut self, position: StreamPosition<'_>) {
         let mut head = Vec::new();
         Annotation::Position(position).write(&mut head);
@@ -265,7 +272,7 @@ impl AofWriter {
         self.give(Job::FinishBase { base: self.base });
     }
 
-    /// Nothing comes of the base.
+    /// Abandons the base that is being written.
     pub fn abandon_base(&mut self) {
         self.meeting = Meeting::None;
         self.base += 1;
@@ -273,7 +280,7 @@ impl AofWriter {
         self.give(Job::AbandonBase);
     }
 
-    /// The data are not those that the file has any more: it ends here, and begins anew with the next base.
+    /// Ends the file because the data set has been replaced. A new file starts with the next base.
     pub fn suspend(&mut self) {
         self.close();
         self.meeting = Meeting::None;
@@ -284,10 +291,10 @@ impl AofWriter {
 
     // The stream
 
-    /// Remembers that a batch ends where the stream is now.
+    /// Records the stream's current offset as a batch end.
     fn mark(&mut self, stream: &Stream) {
         let here = (stream.offset(), stream.next_number());
-        // Those of another history mean nothing.
+        // Marks from another history are invalid.
         if self.marks.back().is_some_and(|(offset, _)| *offset > here.0) {
             self.marks.clear();
         }
@@ -298,7 +305,7 @@ impl AofWriter {
         self.marks.push_back(here);
     }
 
-    /// The last remembered end of a batch up to `limit` that is not handed over: offset, and number of the next batch.
+    /// Takes the last unsubmitted batch end up to `limit`. Returns its offset and the number of the next batch.
     fn take_mark(&mut self, limit: u64) -> Option<(u64, u64)> {
         let mut last = None;
         while let Some(mark) = self.marks.front().copied().filter(|(offset, _)| *offset <= limit) {
@@ -308,20 +315,21 @@ impl AofWriter {
         last
     }
 
-    /// Hands over what is due. `hurries`: somebody waits for it. `note_s`: the time is to be noted if another second has begun.
-    pub fn pump(&mut self, stream: &Stream, policy: AppendFsync, hurries: bool, note_s: Option<u64>) {
+    /// Submits the work that is due. `is_awaited` means that a reader waits for the write. With `note_s`, a timestamp
+    /// is written whenever the second has changed.
+    pub fn pump(&mut self, stream: &Stream, policy: AppendFsync, is_awaited: bool, note_s: Option<u64>) {
         self.mark(stream);
         if self.follows && self.synced == stream.offset() {
-            // Also batches that were never appended, as the base has them.
+            // This includes batches that were never appended because the base contains them.
             self.synced_number = stream.next_number();
         }
-        // Where nobody waits for a sync, one at a time does; appends go on beside it.
-        let most = match policy {
+        // If no client waits for syncs, one at a time is enough; appends continue concurrently.
+        let max_jobs = match policy {
             AppendFsync::Always if self.sync_time > SLOW_SYNC => SYNCS,
             AppendFsync::Always => 1,
             AppendFsync::Everysec | AppendFsync::No => 1 + usize::from(self.is_syncing()),
         };
-        let is_full = self.flights.len() >= most || self.flights.back().is_some_and(|flight| flight.is_alone);
+        let is_full = self.flights.len() >= max_jobs || self.flights.back().is_some_and(|flight| flight.is_alone);
         if is_full || self.repair != Repair::None {
             return self.repair();
         }
@@ -360,18 +368,18 @@ impl AofWriter {
             };
         // Only a sync shows that the disk works again.
         let syncs = is_sync_due || self.failed.is_some();
-        let is_asked = hurries || matches!(self.meeting, Meeting::At { .. });
+        let is_asked = is_awaited || matches!(self.meeting, Meeting::At { .. });
         let is_due = syncs || is_asked || pending >= MANY_BYTES || self.given_at.elapsed() >= GATHER;
         if !is_due || (pending == 0 && (!syncs || self.is_syncing())) {
             return;
         }
-        // To the end of a batch, or it would be known too late that it is on disk. One that is larger goes in parts.
+        // Stop at a batch end, or the batch would be reported as durable late. A larger batch is split.
         let limit = end.min(self.given + MOST_BYTES);
         let mark = self.take_mark(limit);
         let until = mark.map_or(limit, |(offset, _)| offset);
         let (start, mut out, mut note) = (self.given, Out::default(), Vec::new());
-        let most = usize::try_from(until - start).unwrap_or(usize::MAX);
-        let taken = stream.bytes().map_or(0, |backlog| backlog.read(start, most, &mut out));
+        let max_bytes = usize::try_from(until - start).unwrap_or(usize::MAX);
+        let taken = stream.bytes().map_or(0, |backlog| backlog.read(start, max_bytes, &mut out));
         self.given += taken as u64;
         let may_note = taken > 0 && start == self.whole_end;
         if may_note && self.id != stream.history().id() {
@@ -395,7 +403,7 @@ impl AofWriter {
         self.give_in_turn(Job::Append { note, out, at: self.given, sync }, number, syncs);
     }
 
-    /// Gives what puts right the state behind an error, once that is all that is left to do.
+    /// Submits the recovery job once it is due and no other job is in flight.
     fn repair(&mut self) {
         let is_due = match self.repair {
             Repair::None => false,
@@ -408,17 +416,17 @@ impl AofWriter {
         }
     }
 
-    /// What the thread has done.
+    /// Returns the jobs that the I/O threads have completed.
     pub fn done(&mut self) -> Vec<Done> {
         self.threads.done()
     }
 
-    /// Whether that is about the base that is being written, and not one that was given up.
+    /// Whether `done` concerns the base being written rather than an abandoned one.
     pub fn is_of_base(&self, done: &Done) -> bool {
         done.base == Some(self.base)
     }
 
-    /// Takes account of it. Whether more is on disk than before.
+    /// Processes a completed job. Returns whether it was a successful sync.
     pub fn take(&mut self, done: &Done) -> bool {
         (self.size, self.base_size) = (done.size, done.base_size);
         let Some(at) = self.flights.iter().position(|flight| flight.ticket == done.ticket) else { return false };
@@ -429,7 +437,7 @@ impl AofWriter {
         match &done.result {
             Ok(Outcome::Recovered(offset)) => {
                 self.given = *offset;
-                // The notes may be gone, too.
+                // The annotations may have been rolled back too.
                 self.id.clear();
                 self.repair = Repair::None;
                 false
@@ -439,7 +447,7 @@ impl AofWriter {
                     self.failed = None;
                 }
                 if syncs {
-                    // It was begun when everything before had been appended.
+                    // The sync began after all earlier bytes had been appended.
                     self.synced = self.synced.max(end);
                     self.synced_number = self.synced_number.max(number);
                     self.synced_at = self.synced_at.max(began);

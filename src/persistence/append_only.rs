@@ -1,13 +1,13 @@
-//! The append-only file as a set of files: a base, increments behind it, and the manifest that names them in their order.
+//! The multi-part append-only file: a base, the increments after it, and the manifest that lists them in order.
 //!
-//! Invariants, whenever power is lost
-//! - a manifest on disk names only files that are on disk with all of their bytes; only the last increment may end in the middle of something, behind what
-//!   was synced
-//! - what it does not name is not needed, and is removed only once that manifest is on disk
-//! - where there is no manifest, but parts of an append-only file, a note beside them says that they were just being made; else they are somebody's data, and
-//!   nothing is touched
+//! Invariants, at any power loss
+//! - A manifest on disk lists only files that are completely on disk. Only the last increment may have a torn tail, and
+//!   only after its synced length.
+//! - A file that the manifest does not list is not needed, and is removed only once that manifest is on disk.
+//! - If there are parts but no manifest, a marker file shows that they were still being created. Without the marker
+//!   they may be user data, and nothing is touched.
 //!
-//! Knows nothing of what is in the files, but for how an RDB file begins.
+//! Knows nothing about the files' contents, except for the RDB signature.
 
 mod names;
 #[cfg(test)]
@@ -23,10 +23,10 @@ use super::{Error, Storage, side_files};
 use crate::rdb::{SIGNATURE_BYTES, has_signature};
 use names::Names;
 
-/// Far more than a manifest has.
+/// Far larger than any real manifest.
 pub(super) const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
-/// The most pieces that are handed to the kernel at once: its limit.
+/// The kernel's limit on buffers per vectored write.
 const MAX_PIECES: usize = 1024;
 
 /// The path of the manifest, relative to `dir`.
@@ -39,15 +39,15 @@ pub(super) fn new_base_name(dir_name: &str, file_name: &str) -> String {
     Names::new(dir_name, file_name).new_base()
 }
 
-/// What a part begins with.
+/// The format that a part starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// RDB data. What is behind its end are commands.
+    /// RDB data, optionally followed by commands.
     Rdb,
     Commands,
 }
 
-/// One of the files that hold the data, to be loaded one behind the other.
+/// One data file. Parts are loaded in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     pub path: PathBuf,
@@ -60,15 +60,15 @@ pub struct AppendOnly<S: Storage> {
     names: Names,
     base: Option<Piece>,
     increments: Vec<Piece>,
-    /// The last increment, once it is open to be appended to.
+    /// The last increment, once it is open for appending.
     tail: Option<Tail<S::File>>,
-    /// The number of the increment that is the first behind the base that is being written.
+    /// The number of the first increment after the base that is being written.
     behind_new_base: Option<u64>,
     next_base: u64,
     next_increment: u64,
-    /// Whether the manifest is one of ours; not before the first base is whole.
+    /// Whether the manifest describes this set of files. False until the first base is complete.
     has_manifest: bool,
-    /// Whether the manifest is on disk under its name.
+    /// Whether the manifest's rename has been synced.
     settled: bool,
     base_size: u64,
     generation: u64,
@@ -83,7 +83,7 @@ struct Piece {
 
 struct Tail<F> {
     file: F,
-    /// The length that is on disk for certain.
+    /// The length that is known to be on disk.
     synced: u64,
     state: State,
 }
@@ -91,9 +91,9 @@ struct Tail<F> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Sound,
-    /// An append has failed, and may have left a part of its bytes.
+    /// An append failed and may have been partly written.
     Torn,
-    /// A sync has failed. After that the kernel takes pages for written that are not, so what is behind `synced` has to be written anew.
+    /// A sync failed. The kernel then treats unwritten pages as clean, so everything after `synced` must be rewritten.
     Unsynced,
 }
 
@@ -115,18 +115,18 @@ impl<S: Storage> AppendOnly<S> {
         }
     }
 
-    /// What is there, to be loaded and gone on with. `storage` is the node's `dir`, `dir_name` the folder in it (`appenddirname`), `file_name` what all names
-    /// begin with (`appendfilename`).
+    /// Opens the existing files for loading and appending. `storage` is the node's `dir`, `dir_name` is
+    /// `appenddirname`, and `file_name` is the name prefix (`appendfilename`).
     ///
-    /// `None` if there is neither a manifest nor the single file of Redis 6; that file is taken over as a base, as Redis 7 does. What the manifest does not name
-    /// is removed.
+    /// Returns `None` if there is neither a manifest nor a Redis 6 single file. A single file is adopted as the base,
+    /// as in Redis 7. Files that the manifest does not list are removed.
     pub fn open(storage: S, dir_name: &str, file_name: &str) -> Result<Option<Self>, Error> {
         let mut files = AppendOnly::new(storage, dir_name, file_name);
         let Some(manifest) = files.find()? else {
             files.remove_leftovers(&[]);
             return Ok(None);
         };
-        // It may have been replaced right before a process ended, and not be on disk yet.
+        // The previous process may have replaced the manifest without syncing it.
         files.sync_folder(&files.names.folder)?;
         files.has_manifest = true;
         files.base = manifest.base.map(|entry| files.piece(entry)).transpose()?;
@@ -142,7 +142,8 @@ impl<S: Storage> AppendOnly<S> {
         Ok(Some(files))
     }
 
-    /// Begins one: this base (an RDB file), and an increment that begins with `head`. On disk when it returns; until then what was there before holds.
+    /// Creates an append-only file from `base` (RDB data) and an increment that starts with `head`. It is durable on
+    /// return; until then the previous files remain valid.
     pub fn create(storage: S, dir_name: &str, file_name: &str, base: &[u8], head: &[u8]) -> Result<Self, Error> {
         let mut files = AppendOnly::begin(storage, dir_name, file_name, head)?;
         files.create_base(base).map_err(|error| files.error(error))?;
@@ -156,8 +157,8 @@ impl<S: Storage> AppendOnly<S> {
         self.ensure_manifest()
     }
 
-    /// Begins one whose base is still to be written: appends go to its first increment, which begins with `head`. Until [`Self::finish_base`], and the next
-    /// [`Self::sync`], what was there before holds, and nothing of this one.
+    /// Starts an append-only file whose base is not written yet. Appends go to its first increment, which starts with
+    /// `head`. It replaces the previous files only after [`Self::finish_base`] and the next [`Self::sync`].
     pub fn begin(storage: S, dir_name: &str, file_name: &str, head: &[u8]) -> Result<Self, Error> {
         let mut files = AppendOnly::new(storage, dir_name, file_name);
         let old = files.read_manifest()?;
@@ -182,7 +183,7 @@ impl<S: Storage> AppendOnly<S> {
         self.add_increment(head)
     }
 
-    /// To be loaded one behind the other.
+    /// Returns the parts in load order.
     pub fn parts(&self) -> Vec<Part> {
         let part = |piece: &Piece| {
             let path = self.storage.path(&self.names.within(&piece.entry.name));
@@ -191,9 +192,9 @@ impl<S: Storage> AppendOnly<S> {
         self.base.iter().chain(&self.increments).map(part).collect()
     }
 
-    /// Cuts the last part to `len` bytes: its tail was torn. To be done before [`Self::resume`].
+    /// Truncates the torn tail of the last part, leaving `len` bytes. Call it before [`Self::resume`].
     pub fn truncate_last(&mut self, len: u64) -> Result<(), Error> {
-        debug_assert!(self.tail.is_none(), "the increment is appended to already");
+        debug_assert!(self.tail.is_none(), "the increment is already open for appending");
         let Some(piece) = self.increments.last_mut().or(self.base.as_mut()) else { return Ok(()) };
         let name = self.names.within(&piece.entry.name);
         let cut = self.storage.open(&name).and_then(|mut file| {
@@ -205,14 +206,14 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Opens the last increment to go on with.
+    /// Opens the last increment for appending.
     pub fn resume(&mut self) -> Result<(), Error> {
         let Some(last) = self.increments.last() else {
             return self.begin_increment(&[]).map_err(|error| self.error(error));
         };
         let name = self.names.within(&last.entry.name);
         let opened = self.storage.open(&name).and_then(|mut file| {
-            // The process before this one may not have got round to it.
+            // The previous process may not have synced it.
             self.storage.sync(&mut file)?;
             Ok(file)
         });
@@ -222,28 +223,30 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Appends the pieces behind everything that was appended. After an error nothing can be appended until [`Self::roll_back`].
+    /// Appends the pieces. After an error nothing can be appended until [`Self::roll_back`].
     pub fn append(&mut self, pieces: &[&[u8]]) -> io::Result<()> {
         let (Some(tail), Some(piece)) = (&mut self.tail, self.increments.last_mut()) else {
-            return Err(io::Error::other("the append-only file is not open to be appended to"));
+            return Err(io::Error::other("the append-only file is not open for appending"));
         };
         tail.check()?;
-        // Holds until all is written.
+        // The state stays `Torn` unless the whole write succeeds.
         tail.state = State::Torn;
         piece.len += write_all(&self.storage, &mut tail.file, pieces)?;
         tail.state = State::Sound;
         Ok(())
     }
 
-    /// Everything that was appended is on disk. After an error that is as uncertain as before, and nothing can be appended until [`Self::roll_back`].
+    /// Makes all appended bytes durable. After an error their durability is unknown, and nothing can be appended until
+    /// [`Self::roll_back`].
     pub fn sync(&mut self) -> io::Result<()> {
         let len = self.begin_sync()?;
         let result = self.tail.as_mut().map_or(Ok(()), |tail| self.storage.sync(&mut tail.file));
         self.end_sync(len, result)
     }
 
-    /// Begins to sync what was appended up to now, while appends go on: the caller syncs a file of [`Self::open_tail`], and tells the result to [`Self::end_sync`]
-    /// with this length. Several can be under way at a time; everything else waits for their ends.
+    /// Begins a sync that runs concurrently with further appends. The caller syncs a file from [`Self::open_tail`] and
+    /// passes the result and the returned length to [`Self::end_sync`]. Several syncs can be in flight; operations
+    /// other than appends must wait for them.
     pub fn begin_sync(&mut self) -> io::Result<u64> {
         let settled = self.ensure_manifest();
         let (Some(tail), Some(piece)) = (&mut self.tail, self.increments.last()) else { return settled.map(|()| 0) };
@@ -260,36 +263,39 @@ impl<S: Storage> AppendOnly<S> {
             tail.state = State::Unsynced;
         }
         if tail.state == State::Unsynced {
-            // Also for one that has succeeded, as another had failed by then.
+            // Even a successful sync counts as failed if another one failed first.
             return result.and_then(|()| tail.check());
         }
         tail.synced = tail.synced.max(len);
         Ok(())
     }
 
-    /// The file that is appended to, once more. The kernel tells of a failed write once for each opening: one that is opened before an append hears of all that happens to it.
+    /// Opens another descriptor for the current increment. The kernel reports a failed write once per open file, so a
+    /// descriptor opened before an append sees all errors of that append.
     pub fn open_tail(&self) -> io::Result<S::File> {
         let last = self.increments.last().ok_or_else(|| io::Error::other("there is nothing to append to"))?;
         self.storage.open(&self.names.within(&last.entry.name))
     }
 
-    /// Another number says that files of [`Self::open_tail`] are out of date.
+    /// Returns a counter that changes whenever files from [`Self::open_tail`] become stale.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Bytes that a failing sync would take back.
+    /// Returns the number of bytes that a failed sync would roll back.
     pub fn unsynced_bytes(&self) -> u64 {
         self.tail.as_ref().zip(self.increments.last()).map_or(0, |(tail, piece)| piece.len - tail.synced)
     }
 
-    /// Whether appends can go on without [`Self::roll_back`].
+    /// Whether appends can continue without [`Self::roll_back`].
     pub fn is_sound(&self) -> bool {
         self.tail.as_ref().is_none_or(|tail| tail.state == State::Sound)
     }
 
-    /// Puts right what an error has left, so that appends can go on, and says how many bytes of appends that had succeeded are taken back: the caller appends them
-    /// anew. After a failed append that is nothing, after a failed sync all since the last one that succeeded. To be tried again if it fails.
+    /// Repairs the file after an error so that appends can resume. Retry it if it fails.
+    ///
+    /// Returns how many successfully appended bytes were discarded, which the caller must append again: none after a
+    /// failed append, and all since the last successful sync after a failed sync.
     pub fn roll_back(&mut self) -> io::Result<u64> {
         let (Some(tail), Some(piece)) = (&mut self.tail, self.increments.last_mut()) else { return Ok(0) };
         let len = match tail.state {
@@ -298,7 +304,7 @@ impl<S: Storage> AppendOnly<S> {
             State::Unsynced => tail.synced,
         };
         self.storage.truncate(&mut tail.file, len)?;
-        // The cut has to be on disk before anything is written there again.
+        // The truncation must be durable before that range is written again.
         tail.state = State::Unsynced;
         self.storage.sync(&mut tail.file)?;
         tail.synced = len;
@@ -309,8 +315,8 @@ impl<S: Storage> AppendOnly<S> {
         Ok(taken_back)
     }
 
-    /// Begins a new increment with `head`, and with it what belongs behind a base that is to be written. Syncs what was appended before. After an error
-    /// the old increment goes on, behind a [`Self::roll_back`].
+    /// Syncs the current increment and starts a new one with `head`, to follow a base that is about to be written.
+    /// After an error the old increment continues, following a [`Self::roll_back`].
     pub fn begin_increment(&mut self, head: &[u8]) -> io::Result<()> {
         // Only the last part may have a torn tail.
         self.sync()?;
@@ -321,7 +327,7 @@ impl<S: Storage> AppendOnly<S> {
         let number = self.next_increment;
         let entry = Entry { name: self.names.increment(number), sequence: number };
         let file = self.write_file(&self.names.within(&entry.name), head)?;
-        // Before the manifest names it.
+        // The file must be durable before the manifest lists it.
         self.storage.sync_folder(&self.names.folder)?;
         let len = head.len() as u64;
         self.increments.push(Piece { entry, kind: Kind::Commands, len });
@@ -332,24 +338,26 @@ impl<S: Storage> AppendOnly<S> {
         self.next_increment += 1;
         self.tail = Some(Tail { file, synced: len, state: State::Sound });
         self.generation += 1;
-        // If it fails, the next sync fails, or does it.
+        // On failure, the next sync retries this and reports any error.
         let _ = self.ensure_manifest();
         Ok(())
     }
 
-    /// Where a new base is to be written, with [`super::SnapshotFile::at`]: the data up to the beginning of the increment that is the last one now.
+    /// Returns the path at which to write a new base with [`super::SnapshotFile::at`]. The base must hold the data up
+    /// to the start of the current last increment.
     pub fn new_base(&mut self) -> PathBuf {
         self.behind_new_base = self.increments.last().map(|last| last.entry.sequence);
         self.storage.path(&self.names.new_base())
     }
 
-    /// The new base is whole and synced: it and the increments behind it are the append-only file from here on, the rest is removed. After an error everything
-    /// is as it was before [`Self::new_base`].
+    /// Installs the new base, which must be complete and synced, and removes the parts that it replaces. After an error
+    /// everything is as it was before [`Self::new_base`].
     pub fn finish_base(&mut self) -> io::Result<()> {
         let result = self.replace_base();
         match result {
             Ok(()) if self.ensure_manifest().is_ok() => self.remove_leftovers(&[]),
-            // The next sync settles it; then the old files are removed with those of the next base, or at the next start.
+            // The next sync makes the manifest durable. The old files are removed with the next base or at the next
+            // start.
             Ok(()) => {}
             Err(_) => self.abandon_base(),
         }
@@ -363,8 +371,8 @@ impl<S: Storage> AppendOnly<S> {
         self.storage.rename(&self.names.new_base(), &name)?;
         self.storage.sync_folder(&self.names.folder)?;
         let piece = Piece { entry, kind: Kind::Rdb, len: self.storage.length(&name)? };
-        let behind = self.increments.partition_point(|increment| increment.entry.sequence < first);
-        let increments = self.increments.split_off(behind);
+        let first_kept = self.increments.partition_point(|increment| increment.entry.sequence < first);
+        let increments = self.increments.split_off(first_kept);
         let old = (self.base.replace(piece), std::mem::replace(&mut self.increments, increments), self.has_manifest);
         self.has_manifest = true;
         if let Err(error) = self.write_manifest() {
@@ -379,10 +387,10 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// The new base will not be finished.
+    /// Discards the unfinished base.
     pub fn abandon_base(&mut self) {
         self.behind_new_base = None;
-        // They need not be there, and one that stays behind is removed with the next base, or at the next start.
+        // The files may not exist. Any leftover is removed with the next base or at the next start.
         for name in [self.names.new_base(), self.names.within(&self.names.base(self.next_base))] {
             let _ = self.storage.remove(&name);
         }
@@ -393,13 +401,14 @@ impl<S: Storage> AppendOnly<S> {
         self.base.iter().chain(&self.increments).map(|piece| piece.len).sum()
     }
 
-    /// [`Self::size`] when the last base was finished, or of the base that was found at the start: INFO's `aof_base_size`.
+    /// [`Self::size`] when the last base was finished, or of the base that was found at the start: INFO's
+    /// `aof_base_size`.
     pub fn base_size(&self) -> u64 {
         self.base_size
     }
 }
 
-/// What is done to the manifest, and to files that it does not name.
+/// Manifest handling and removal of unlisted files.
 impl<S: Storage> AppendOnly<S> {
     fn error(&self, error: io::Error) -> Error {
         Error::io(self.storage.path(&self.names.folder), error)
@@ -420,7 +429,7 @@ impl<S: Storage> AppendOnly<S> {
     fn read_manifest(&self) -> Result<Option<Manifest>, Error> {
         let name = self.names.manifest();
         match self.storage.read(&name, MAX_MANIFEST_BYTES) {
-            // Files that are named behind the limit would be removed as leftovers.
+            // Files listed after the size limit would be removed as leftovers.
             Ok(text) if text.len() as u64 == MAX_MANIFEST_BYTES => {
                 Err(Error::io(self.storage.path(&name), io::ErrorKind::FileTooLarge.into()))
             }
@@ -433,8 +442,8 @@ impl<S: Storage> AppendOnly<S> {
         }
     }
 
-    /// The manifest. Where there is only the single file of Redis 6, it is moved into the folder, and a manifest made for it; the manifest comes first, so that
-    /// it can be seen if that was cut short.
+    /// Reads the manifest. A lone Redis 6 single file gets a manifest and is moved into the folder. The manifest is
+    /// written first, so that an interrupted upgrade can be detected.
     fn find(&mut self) -> Result<Option<Manifest>, Error> {
         let single = self.names.file.clone();
         let inside = self.names.within(&single);
@@ -468,7 +477,7 @@ impl<S: Storage> AppendOnly<S> {
             Ok((len, if has_signature(&begins) { Kind::Rdb } else { Kind::Commands }))
         });
         match looked {
-            // Read as commands, it would pass for an empty data set.
+            // An empty RDB base, read as commands, would look like a valid empty data set.
             Ok((0, _)) if entry.name.ends_with(".base.rdb") => {
                 Err(Error::io(self.storage.path(&name), io::Error::other("it has 0 bytes. Restore it from a backup.")))
             }
@@ -481,7 +490,7 @@ impl<S: Storage> AppendOnly<S> {
         }
     }
 
-    /// There is no manifest. An error if there are parts all the same, unless they were just being made.
+    /// Fails if parts exist without a manifest, unless they were still being created.
     fn refuse_orphans(&self) -> Result<(), Error> {
         let names = self.storage.list(&self.names.folder).map_err(|error| self.error(error))?;
         let begun = self.names.begun();
@@ -497,7 +506,7 @@ impl<S: Storage> AppendOnly<S> {
         }
     }
 
-    /// A new file with this in it, on disk but for its name.
+    /// Creates a file with `bytes` and syncs it. The directory entry is not synced.
     fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<S::File> {
         let mut file = self.storage.create(name)?;
         write_all(&self.storage, &mut file, &[bytes])?;
@@ -505,7 +514,7 @@ impl<S: Storage> AppendOnly<S> {
         Ok(file)
     }
 
-    /// Makes the manifest name what there is now. After an error the old one holds.
+    /// Rewrites the manifest to list the current parts. After an error the old manifest remains valid.
     fn write_manifest(&mut self) -> io::Result<()> {
         if !self.has_manifest {
             return Ok(());
@@ -523,7 +532,7 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// The last manifest is on disk under its name.
+    /// Makes the latest manifest's rename durable.
     fn ensure_manifest(&mut self) -> io::Result<()> {
         if !self.settled {
             self.storage.sync_folder(&self.names.folder)?;
@@ -532,8 +541,8 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Renames increments that are later than those of the manifest. A crash can leave one, but so can a manifest that
-    /// lost its last line, and then it is the only copy of its writes.
+    /// Renames increments that are newer than those in the manifest, to preserve them. A crash can leave such a file,
+    /// but so can a manifest that lost its last line, and then the file is the only copy of its writes.
     fn keep_unlisted(&self, history: &[Entry]) -> io::Result<()> {
         const SUFFIX: &str = "unlisted";
         let names = self.storage.list(&self.names.folder)?;
@@ -560,8 +569,8 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Removes our files that the manifest does not name, and those of its `history`. It is on disk, so nothing needs them any more. What cannot be removed stays
-    /// for the next time.
+    /// Removes our files that the manifest does not list, and the files in its `history`. The manifest is durable, so
+    /// they are not needed. A file that cannot be removed is retried next time.
     fn remove_leftovers(&self, history: &[Entry]) {
         if let Err(error) = self.try_remove_leftovers(history) {
             let folder = self.storage.path(&self.names.folder);
@@ -585,7 +594,7 @@ impl<S: Storage> AppendOnly<S> {
             }
         }
         if was_begun {
-            // The note goes last, as without it the others would be somebody's data.
+            // The marker goes last, because without it the other files would look like user data.
             self.storage.sync_folder(&self.names.folder)?;
             self.storage.remove(&begun)?;
         }
@@ -602,13 +611,13 @@ impl<F> Tail<F> {
     }
 }
 
-/// Writes all of the pieces; how many bytes they have.
+/// Writes all pieces and returns their total length.
 fn write_all<S: Storage>(storage: &S, file: &mut S::File, pieces: &[&[u8]]) -> io::Result<u64> {
     let mut total = 0;
     for pieces in pieces.chunks(MAX_PIECES) {
         let mut slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
         let mut rest = &mut slices[..];
-        // Takes off what is empty.
+        // Skips leading empty slices.
         IoSlice::advance_slices(&mut rest, 0);
         while !rest.is_empty() {
             match storage.write(file, rest) {

@@ -1,4 +1,4 @@
-//! Why files cannot be used, and what an operator can do about it.
+//! Errors that make persistence files unusable, with advice for the operator.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -15,20 +15,20 @@ pub enum Error {
         path: PathBuf,
         bad: BadLine,
     },
-    /// The manifest names a file that is not there.
+    /// The manifest lists a file that does not exist.
     Missing {
         manifest: PathBuf,
         file: PathBuf,
     },
-    /// Parts of an append-only file, and nothing that says which belong together.
+    /// Parts of an append-only file exist, but its manifest does not.
     NoManifest {
         manifest: PathBuf,
         part: PathBuf,
     },
-    /// Another process writes there.
+    /// Another process holds the lock.
     Held {
         path: PathBuf,
-        /// As far as it is known.
+        /// A description of that process, if known.
         holder: String,
     },
 }
@@ -44,11 +44,11 @@ impl fmt::Display for Error {
         match self {
             Error::Io { path, error } => write!(f, "{}: {error}", path.display()),
             Error::Manifest { path, bad } => {
-                write!(f, "{}, {bad}. Put the line right, or restore the whole folder from a backup.", path.display())
+                write!(f, "{}, {bad}. Correct the line, or restore the whole folder from a backup.", path.display())
             }
             Error::Missing { manifest, file } => write!(
                 f,
-                "{} is not there, but {} names it. Restore it from a backup, or take its line out to go on without its data.",
+                "{} is not there, but {} names it. Restore it from a backup, or remove its line to start without its data.",
                 file.display(),
                 manifest.display()
             ),

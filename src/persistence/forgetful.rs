@@ -1,8 +1,8 @@
-//! Files that lose power: what was written, and what of it would be there afterwards.
+//! Simulated storage for tests, with power loss and I/O errors.
 //!
-//! A power loss leaves, of what was not synced, any part: writes in pieces of [`SECTOR_BYTES`], each there or not; cuts, new names and renames each done or not.
-//! Writes are taken in any number of pieces. Any call can be made to fail; a write then takes a part first, and a sync that fails has written some of the data,
-//! while the rest will not be written by any later one.
+//! A power loss keeps any subset of the unsynced changes: each [`SECTOR_BYTES`] piece of a write, each truncation, each
+//! new name and each rename survives independently. Writes may be short. Any call can be made to fail. A failing write
+//! first writes some of its bytes. A failing sync persists some of the data, and no later sync persists the rest.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -14,18 +14,18 @@ use crate::types::dice::Dice;
 
 const SECTOR_BYTES: usize = 8;
 
-/// Clones are the same files.
+/// An in-memory file system. Clones share the same files.
 #[derive(Clone)]
 pub struct Forgetful(Arc<Mutex<State>>);
 
 struct State {
     contents: Vec<Content>,
-    /// Which content has a name.
+    /// Maps names to indices in `contents`: as currently visible, and as on disk.
     seen: BTreeMap<String, usize>,
     kept: BTreeMap<String, usize>,
-    /// What was done to names and is not on disk.
+    /// Directory changes that are not on disk yet.
     renamed: Vec<Vec<(String, Option<usize>)>>,
-    /// Calls until one fails.
+    /// The number of calls that succeed before one fails.
     fails_after: Option<usize>,
     dice: Dice,
 }
@@ -55,12 +55,12 @@ impl Forgetful {
         Forgetful(Arc::new(Mutex::new(state)))
     }
 
-    /// Lets the call behind so many others fail, or none.
+    /// Makes one call fail after `calls` successful ones. `None` disables failures.
     pub fn fail_after(&self, calls: Option<usize>) {
         self.state().fails_after = calls;
     }
 
-    /// Power is lost, and comes back. Files that were open are of no use any more.
+    /// Simulates a power loss and a restart. Open files become invalid.
     pub fn crash(&self) {
         let State { contents, seen, kept, renamed, dice, fails_after } = &mut *self.state();
         *fails_after = None;
@@ -79,7 +79,7 @@ impl Forgetful {
         self.0.lock().unwrap()
     }
 
-    /// The state, unless this is the call that fails.
+    /// Locks the state, or returns an error if this call is the one to fail.
     fn call(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
         match &mut state.fails_after {
@@ -139,7 +139,7 @@ impl Content {
         self.seen.clone_from(&self.kept);
     }
 
-    /// Puts the changes on disk, without the writes that `loses` says.
+    /// Persists the changes, except the writes for which `loses` returns true.
     fn sync(&mut self, mut loses: impl FnMut() -> bool) {
         for change in self.changes.drain(..) {
             match change {
@@ -244,7 +244,7 @@ impl Storage for Forgetful {
 
     fn sync_folder(&self, folder: &str) -> io::Result<()> {
         let State { kept, renamed, .. } = &mut *self.call()?;
-        // A rename from one folder to another is on disk with either.
+        // A rename across folders becomes durable when either folder is synced.
         for change in renamed.extract_if(.., |change| change.iter().any(|(name, _)| parent(name) == folder)) {
             rename(kept, change);
         }

@@ -1,7 +1,7 @@
-//! Files belong to one process at a time.
+//! File locks that keep two processes from writing the same data files.
 //!
-//! The lock is the kernel's, on a small file beside what is locked, so it ends with the process however that ends: a lock file that was left behind locks
-//! nothing. What stands in it only serves the error of whoever comes second.
+//! The lock is a kernel lock on a small file next to the locked path, so it is released however the process ends, and a
+//! stale lock file locks nothing. The file's content names the holder, for the error message of a second process.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -12,27 +12,28 @@ use super::Error;
 use super::storage::FILE_MODE;
 use crate::base::sys;
 
-/// The most that is read of what a holder has written of itself.
+/// The maximum number of bytes read from a lock file.
 const MAX_HOLDER_BYTES: u64 = 256;
 
 /// The right to write a file or folder, until it is dropped.
 #[derive(Debug)]
 pub struct Lock {
-    /// Holds the kernel's lock as long as it is open.
+    /// The kernel's lock is held as long as this file is open.
     _file: File,
     path: PathBuf,
     killed_pid: Option<u32>,
 }
 
 impl Lock {
-    /// Locks what has this path, or will have it: the folder of an append-only file, an RDB file. The lock is on the name, so other names in the same folder are free.
+    /// Locks `path`, an append-only folder or an RDB file, which need not exist yet. Other names in the same folder
+    /// stay free.
     pub fn take(path: &Path) -> Result<Lock, Error> {
-        // The working directory may be another when it is removed.
+        // The working directory may change before the lock file is removed.
         let lock = lock_file(&path::absolute(path).map_err(|error| Error::io(path, error))?);
         match claim(&lock) {
             Ok(Some(mut file)) => {
                 let killed_pid = holder(&lock).split(' ').nth(1).and_then(|pid| pid.parse().ok());
-                // Who cannot write it down holds the lock all the same.
+                // The lock is held even if the name cannot be written.
                 let _ = file.set_len(0).and_then(|()| file.write_all(own_name().as_bytes()));
                 Ok(Lock { _file: file, path: lock, killed_pid })
             }
@@ -46,7 +47,7 @@ impl Lock {
         self.killed_pid
     }
 
-    /// Whether it locks what has this path.
+    /// Whether this is the lock for `path`.
     pub fn is_of(&self, path: &Path) -> bool {
         path::absolute(path).is_ok_and(|path| lock_file(&path) == self.path)
     }
@@ -61,19 +62,20 @@ fn lock_file(path: &Path) -> PathBuf {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Still locked: whoever opened the file meanwhile finds out that it has no name any more. One that stays behind is as good.
+        // Remove it while still locked: a process that opened it meanwhile sees that it is unlinked. A leftover is
+        // harmless.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-/// Opens the file of this name, or makes one, and locks it. `None`: another process has done so.
+/// Opens or creates `path` and locks it. Returns `None` if another process holds the lock.
 pub(super) fn claim(path: &Path) -> io::Result<Option<File>> {
     loop {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         if !lock(&file)? {
             return Ok(None);
         }
-        // The one who had it may have removed or renamed it before it let go.
+        // The previous holder may have removed or renamed the file before unlocking it.
         match fs::metadata(path) {
             Ok(named) if same(&named, &file.metadata()?) => return Ok(Some(file)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -97,7 +99,7 @@ fn same(a: &fs::Metadata, b: &fs::Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
-/// Whether the lock was free.
+/// Tries to lock `file`. Returns false if another process holds the lock.
 fn lock(file: &File) -> io::Result<bool> {
     let Err(error) = sys::try_lock(file) else { return Ok(true) };
     match error.raw_os_error() {
@@ -108,7 +110,7 @@ fn lock(file: &File) -> io::Result<bool> {
     }
 }
 
-/// A process ID alone says nothing in another container.
+/// Describes this process. It includes the host name, because a process ID is meaningless in another container.
 fn own_name() -> String {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("process {} on host {}\n", std::process::id(), host.trim())

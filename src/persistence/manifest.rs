@@ -1,7 +1,8 @@
-//! The manifest of an append-only file, as Redis 7 has it: which files it consists of, and in which order.
+//! The Redis 7 manifest of an append-only file, which lists its parts in order.
 //!
-//! A line a file: `file appendonly.aof.1.base.rdb seq 1 type b`. The type is `b` for the base, `i` for an increment, `h` (history) for a file that has been
-//! replaced and is to be removed. Names may be quoted, lines that begin with `#` are comments, and pairs with other names are passed over.
+//! Each line describes one file: `file appendonly.aof.1.base.rdb seq 1 type b`. The type is `b` for the base, `i` for
+//! an increment, and `h` (history) for a replaced file that awaits removal. Names may be quoted, lines that start with
+//! `#` are comments, and unknown keys are ignored.
 
 use std::fmt::{self, Write};
 
@@ -10,9 +11,9 @@ use crate::types::quote::{quote, split_quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Within the folder of the manifest.
+    /// Relative to the manifest's folder.
     pub name: String,
-    /// Of increments, the later has the higher one.
+    /// The sequence number. Later increments have higher numbers.
     pub sequence: u64,
 }
 
@@ -24,7 +25,7 @@ pub struct Manifest {
     pub history: Vec<Entry>,
 }
 
-/// Where a manifest is no manifest.
+/// A syntax error in a manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadLine {
     pub line: usize,
@@ -86,7 +87,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// What [`Self::parse`] reads back, and Redis.
+    /// Serialises the manifest in the form that [`Self::parse`] and Redis read.
     pub fn text(&self) -> String {
         let mut text = String::new();
         let lists = [(self.base.as_slice(), 'b'), (&self.history, 'h'), (&self.increments, 'i')];

@@ -1,21 +1,25 @@
-//! The files in which data survives: the append-only file, RDB files, and what checks both.
+//! Persistence files: the append-only file, RDB files, and the checkers for both.
 //!
-//! Guarantees
-//! - whatever a power loss leaves, the append-only file is a base and a prefix of what was appended behind it, which has everything that was synced
-//! - the files are Redis's: names, forms and their order, so that a redis-server of version 7 goes on from them, and we from its
+//! Invariants
+//! - After any power loss, the append-only file is a base plus a prefix of the later appends that includes everything
+//!   synced.
+//! - File names, formats and order match Redis's, so redis-server 7 and Basalt can each start from the other's files.
 //!
-//! What there is
-//! - [`schedule`] says when a save point or a rewrite is due, and when a failed one is retried
-//! - [`AofWriter`] says when the append-only file is written and synced (`appendfsync`); [`aof_threads`] do it
-//! - [`AppendOnly`] is the append-only file: base, increments, manifest
-//! - [`SnapshotFile`] is an RDB file on its way
-//! - [`Lock`] keeps two processes from writing the same files
-//! - [`side_files`] keep what is cut off or overwritten; [`leftovers`] removes temporary files of killed processes
-//! - [`Annotation`] is a line between commands that says to which time, or to which place in a replication stream, the next bytes belong
-//! - [`check`] is `basalt check-rdb` and `basalt check-aof`
+//! Contents
+//! - [`schedule`] decides when a save point or a rewrite is due, and when a failed one is retried.
+//! - [`AofWriter`] decides when the append-only file is written and synced (`appendfsync`); [`aof_threads`] does the
+//!   I/O.
+//! - [`AppendOnly`] is the append-only file: base, increments and manifest.
+//! - [`SnapshotFile`] is an RDB file that is being written.
+//! - [`Lock`] keeps two processes from writing the same files.
+//! - [`side_files`] keeps data that is truncated or overwritten; [`leftovers`] removes temporary files of killed
+//!   processes.
+//! - [`Annotation`] is a line between commands that gives the time or the replication position of the following bytes.
+//! - [`check`] implements `basalt check-rdb` and `basalt check-aof`.
 //!
-//! Knows nothing of cores, sockets or commands. Its driver is `replication/files/`, on the executor that owns the journal: SAVE and BGSAVE (`mod.rs`,
-//! `saving.rs`), turning the append-only file on and off (`aof.rs`), loading at the start (`restore.rs`).
+//! Knows nothing about shards, sockets or commands. `replication/files/` drives it on the control executor: SAVE and
+//! BGSAVE (`mod.rs`, `saving.rs`), turning the append-only file on and off (`aof.rs`), and loading at start-up
+//! (`restore.rs`).
 
 pub mod annotations;
 pub mod aof_threads;

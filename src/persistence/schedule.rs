@@ -1,4 +1,4 @@
-//! When a snapshot (`save`) or a rewrite of the append-only file (`auto-aof-rewrite-*`) is due, and when one that has failed is retried.
+//! Decides when a snapshot (`save`) or an AOF rewrite (`auto-aof-rewrite-*`) is due, and when a failed one is retried.
 //!
 //! The rules are Redis's. Time is an input.
 
@@ -6,36 +6,37 @@ use crate::config::{Config, SavePoint};
 
 /// The pause after a failure: Redis's `CONFIG_BGSAVE_RETRY_DELAY`.
 const RETRY_S: u64 = 5;
-/// Each failed rewrite leaves one more increment, so from this many in a row the pause is long, and doubles each time.
+/// Each failed rewrite leaves one more increment, so after this many consecutive failures the pause is long and doubles
+/// each time.
 const BACKOFF_FAILURES: u64 = 3;
 const FIRST_BACKOFF_S: u64 = 60;
 const MAX_BACKOFF_S: u64 = 3600;
 
-/// The first save point that is reached with `changes` since a snapshot that is `age_s` old.
+/// Returns the first save point that is reached with `changes` changes since a snapshot that is `age_s` seconds old.
 pub fn due_save_point(points: &[SavePoint], changes: u64, age_s: u64) -> Option<&SavePoint> {
     points.iter().find(|point| changes >= point.changes.max(1) && age_s > point.seconds)
 }
 
-/// The growth in percent, if an append-only file that had `base_bytes` after its last rewrite is due for the next.
+/// Returns the growth in percent if a rewrite is due. `base_bytes` is the file's size after its last rewrite.
 pub fn due_rewrite(config: &Config, bytes: u64, base_bytes: u64) -> Option<u64> {
     let percentage = u64::from(config.auto_aof_rewrite_percentage);
     let growth = (bytes.saturating_mul(100) / base_bytes.max(1)).saturating_sub(100);
     (percentage > 0 && bytes > config.auto_aof_rewrite_min_size && growth >= percentage).then_some(growth)
 }
 
-/// When the node may try again by itself; by default at once. A client's command does not wait for it.
+/// The earliest time for an automatic retry; immediately by default. Client commands ignore it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retry {
     after_s: u64,
 }
 
 impl Retry {
-    /// A snapshot has failed.
+    /// Returns the retry time after a failed snapshot.
     pub fn after_save(now_s: u64) -> Retry {
         Retry { after_s: now_s + RETRY_S }
     }
 
-    /// A rewrite has ended, and the last `failures` have failed.
+    /// Returns the retry time after a rewrite, given the number of consecutive `failures`.
     pub fn after_rewrite(now_s: u64, failures: u64) -> Retry {
         let pause_s = match failures {
             0 => return Retry::default(),

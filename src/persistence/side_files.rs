@@ -1,6 +1,6 @@
-//! Side files: copies of data that are about to be cut off or overwritten. Basalt never reads or removes them.
+//! Side files: copies of data that is about to be truncated or overwritten. Basalt never reads or removes them.
 //!
-//! A side file lies beside its source, has its permissions, replaces no other file, and is on disk when its path is
+//! A side file is next to its source, has the same permissions, replaces no other file, and is on disk when its path is
 //! returned.
 
 use std::fs::{self, File, OpenOptions};
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::storage::sync_parent;
 
-/// The number of side files with one suffix. More mean that something creates them in a loop.
+/// The maximum number of side files with one suffix. Reaching it means that something creates them in a loop.
 pub(super) const MAX_SIDE_FILES: u32 = 1000;
 
 /// Copies the bytes from offset `from` on to `<path>.cut-<from>`.
@@ -57,7 +57,7 @@ fn copy(path: &Path, from: u64, side: &Path) -> io::Result<()> {
     let mut copy =
         OpenOptions::new().write(true).create_new(true).mode(source.metadata()?.mode() & 0o666).open(side)?;
     io::copy(&mut source, &mut copy).and_then(|_| copy.sync_all()).inspect_err(|_| {
-        // The first error is the one to report. The source is still whole.
+        // Report the first error. The source is still intact.
         let _ = fs::remove_file(side);
     })
 }

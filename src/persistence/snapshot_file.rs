@@ -1,4 +1,4 @@
-//! An RDB file on its way: under a temporary name until it is whole and on disk.
+//! Writes an RDB file under a temporary name until it is complete and synced.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -9,21 +9,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::lock;
 use super::storage::sync_parent;
 
-/// Tells Basalt's temporary snapshots, which are locked while they are written, from Redis's, which are not.
+/// Distinguishes Basalt's temporary snapshots, which are locked while being written, from Redis's, which are not.
 pub(super) const TEMPORARY_PREFIX: &str = "temp-basalt-";
 
-/// As much as is written between two syncs, so that the last one is short: Redis's `REDIS_AUTOSYNC_BYTES`.
+/// Bytes written between incremental syncs, which keep the final sync short: Redis's `REDIS_AUTOSYNC_BYTES`.
 const SYNC_BYTES: u64 = 4 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// When what was written goes to disk: `rdb-save-incremental-fsync`.
+/// When written data is synced: `rdb-save-incremental-fsync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syncs {
     AsItGrows,
     AtTheEnd,
 }
 
-/// Removed when it is dropped before it is whole.
+/// An RDB file being written. It is removed if dropped before completion.
 #[derive(Debug)]
 pub struct SnapshotFile {
     file: BufWriter<File>,
@@ -34,9 +34,10 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Begins one as `temp-basalt-<pid>.rdb`, for [`Self::rename_to`] in the same folder.
+    /// Creates `temp-basalt-<pid>.rdb` in `folder`, for a later [`Self::rename_to`] within that folder.
     pub fn in_folder(folder: &Path, syncs: Syncs) -> io::Result<SnapshotFile> {
-        // In a folder that containers share, other processes may have the same ID. What none of them holds was left behind by one that has ended.
+        // Containers that share a folder can have the same process ID. An unlocked file is a dead process's leftover
+        // and can be reused.
         let pid = std::process::id();
         let names = std::iter::once(format!("{TEMPORARY_PREFIX}{pid}.rdb"))
             .chain((1..).map(|number| format!("{TEMPORARY_PREFIX}{pid}-{number}.rdb")));
@@ -48,7 +49,8 @@ impl SnapshotFile {
         unreachable!("there is always another number")
     }
 
-    /// Begins one at a place that nobody else uses, for [`Self::finish`]: where [`super::AppendOnly::new_base`] says.
+    /// Creates the file at a path that no other writer uses, such as [`super::AppendOnly::new_base`]. Complete it with
+    /// [`Self::finish`].
     pub fn at(path: impl Into<PathBuf>, syncs: Syncs) -> io::Result<SnapshotFile> {
         SnapshotFile::try_at(path.into(), syncs)?.ok_or_else(|| io::ErrorKind::ResourceBusy.into())
     }
@@ -69,20 +71,20 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes written so far.
     pub fn written(&self) -> u64 {
         self.written
     }
 
-    /// The file is whole: when this returns it is on disk, under its temporary name. Its length.
+    /// Syncs the complete file, leaves it under its temporary name, and returns its length.
     pub fn finish(mut self) -> io::Result<u64> {
         self.sync()?;
-        // Nothing is left to be removed.
+        // An empty path keeps `drop` from removing the file.
         self.path = PathBuf::new();
         Ok(self.written)
     }
 
-    /// The file is whole: when this returns it is on disk, in place of what had that name. Its length.
+    /// Syncs the complete file, durably renames it to `path`, and returns its length.
     pub fn rename_to(mut self, path: &Path) -> io::Result<u64> {
         if self.synced < self.written {
             self.sync()?;
@@ -105,7 +107,7 @@ impl Drop for SnapshotFile {
     fn drop(&mut self) {
         let path = mem::take(&mut self.path);
         if !path.as_os_str().is_empty() {
-            // At worst it stays behind, and the next one takes its place.
+            // At worst the file remains, and the next snapshot reuses it.
             let _ = fs::remove_file(path);
         }
     }
@@ -120,7 +122,8 @@ pub struct Destinations {
 }
 
 impl Destinations {
-    /// The destination of a snapshot that is newer than all before. A later change of `dir` does not affect it.
+    /// Returns the destination for a snapshot that is newer than all earlier ones. A later change of `dir` does not
+    /// affect it.
     pub fn next(&mut self, path: &Path) -> io::Result<Destination> {
         self.count += 1;
         let installed = self.installed.clone();
@@ -128,12 +131,12 @@ impl Destinations {
     }
 }
 
-/// Where one snapshot goes.
+/// The target path of one snapshot, and its position in the save order.
 #[derive(Clone)]
 pub struct Destination {
     pub path: PathBuf,
-    /// The manifest of an append-only file that has the snapshot's writes too. It gets the snapshot's modification time,
-    /// so that the next start does not take the append-only file for stale.
+    /// The manifest of an append-only file that also has the snapshot's writes. It gets the snapshot's modification
+    /// time, so that the next start does not consider the append-only file stale.
     pub manifest: Option<PathBuf>,
     number: u64,
     installed: Arc<Mutex<(u64, PathBuf)>>,
@@ -152,7 +155,7 @@ impl Destination {
         }
     }
 
-    /// Puts the whole file in place and on disk, unless a newer one is there. Returns its length.
+    /// Durably installs the complete file, unless a newer one is already installed. Returns its length.
     pub fn install(&self, mut file: SnapshotFile) -> io::Result<u64> {
         file.sync()?;
         let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);

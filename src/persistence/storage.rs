@@ -1,8 +1,8 @@
-//! What is done to files, so that tests can lose power.
+//! The file system interface of the append-only file, which lets tests simulate power loss.
 //!
-//! Names are relative to one folder, the node's `dir`, and have their parts divided by `/`. What was done is seen at once, and on disk once the file, for
-//! names the folder, was synced.
-//! Bytes of a name that are not UTF-8 are encoded by [`byte_text`].
+//! Names are relative to the node's `dir`, with `/` as the separator. A change is visible at once. It is durable once
+//! the file is synced, or for a change of name once the folder is synced. Non-UTF-8 bytes in a name are encoded by
+//! [`byte_text`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, IoSlice, Read, Write};
@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use crate::types::byte_text;
 
-/// Permissions, less those that the umask takes away: Redis's.
+/// Redis's permissions for new files, before the umask is applied.
 pub const FILE_MODE: u32 = 0o644;
 const FOLDER_MODE: u32 = 0o755;
 
-/// Puts the name of a file on disk.
+/// Syncs the parent folder of `path`, which makes its name durable.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder)?.sync_all()
@@ -25,33 +25,33 @@ pub trait Storage {
     /// A file to append to.
     type File;
 
-    /// An empty file, whatever was there under that name.
+    /// Creates an empty file, truncating any existing one.
     fn create(&self, name: &str) -> io::Result<Self::File>;
     fn open(&self, name: &str) -> io::Result<Self::File>;
-    /// Appends some of the bytes, and says how many.
+    /// Appends some of the bytes and returns how many.
     fn write(&self, file: &mut Self::File, pieces: &[IoSlice<'_>]) -> io::Result<usize>;
     fn truncate(&self, file: &mut Self::File, len: u64) -> io::Result<()>;
-    /// What is in the file is on disk; its name need not be.
+    /// Makes the file's content durable, but not necessarily its name.
     fn sync(&self, file: &mut Self::File) -> io::Result<()>;
 
-    /// What the file begins with, at most so many bytes.
+    /// Reads at most `max_bytes` from the start of the file.
     fn read(&self, name: &str, max_bytes: u64) -> io::Result<Vec<u8>>;
     fn length(&self, name: &str) -> io::Result<u64>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes a folder, if it is not there.
+    /// Creates a folder unless it exists.
     fn create_folder(&self, name: &str) -> io::Result<()>;
-    /// The names in a folder are on disk. `""` is the one that all names are relative to.
+    /// Makes the names in a folder durable. `""` is the root folder.
     fn sync_folder(&self, name: &str) -> io::Result<()>;
-    /// The names in a folder; none if it is not there.
+    /// Lists the names in a folder; empty if it does not exist.
     fn list(&self, folder: &str) -> io::Result<Vec<String>>;
 
-    /// Where a file is for the rest of the process.
+    /// Returns the path by which other code can open the file.
     fn path(&self, name: &str) -> PathBuf;
 }
 
-/// The files in a folder.
+/// Real storage, rooted at a folder.
 #[derive(Clone, Debug)]
 pub struct Disk {
     folder: PathBuf,
@@ -62,7 +62,7 @@ impl Disk {
         Disk { folder: folder.into() }
     }
 
-    /// The working directory as it is now: where it changes, these files stay where they are.
+    /// Returns storage rooted at the current working directory. A later change of directory does not affect it.
     pub fn here() -> Disk {
         Disk::new(std::env::current_dir().unwrap_or_else(|_| PathBuf::from(".")))
     }

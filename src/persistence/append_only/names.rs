@@ -1,6 +1,6 @@
-//! The names of an append-only file's files: Redis's, but for those of files that are not finished.
+//! File names of the append-only file. They match Redis's, except for unfinished files.
 
-/// What all names begin with, and the folder that they are in.
+/// The folder and the common prefix of the file names.
 pub struct Names {
     pub folder: String,
     pub file: String,
@@ -11,7 +11,7 @@ impl Names {
         Names { folder: folder.to_owned(), file: file.to_owned() }
     }
 
-    /// A name as the storage knows it.
+    /// Returns the path of `name` relative to the storage root.
     pub fn within(&self, name: &str) -> String {
         format!("{}/{name}", self.folder)
     }
@@ -24,7 +24,7 @@ impl Names {
         format!("{}.{number}.incr.aof", self.file)
     }
 
-    /// This and the following are within the folder already.
+    /// Returns the manifest's path. Like the temporary names, it includes the folder.
     pub fn manifest(&self) -> String {
         self.within(&format!("{}.manifest", self.file))
     }
@@ -37,7 +37,7 @@ impl Names {
         self.temporary("base")
     }
 
-    /// Is there while the first parts are made, and no manifest can name them yet.
+    /// Returns the path of the marker file that exists while the first parts have no manifest yet.
     pub fn begun(&self) -> String {
         self.temporary("begun")
     }
@@ -56,7 +56,8 @@ impl Names {
         rest.is_some_and(|rest| rest.starts_with('.'))
     }
 
-    /// Whether a base or an increment has such a name, by us or by Redis: `appendonly.aof.1.base.rdb`, or `appendonly.aof` for one of Redis 6.
+    /// Whether `name` is a base or increment written by Basalt or Redis: `appendonly.aof.1.base.rdb`, or
+    /// `appendonly.aof` for Redis 6.
     pub fn is_part(&self, name: &str) -> bool {
         let Some(rest) = name.strip_prefix(&self.file) else { return false };
         let words: Vec<&str> = rest.split('.').collect();

@@ -1,5 +1,5 @@
-//! Histories of appends, syncs and rewrites over files that fail and lose power. Afterwards there is a base and a prefix of what was appended behind it, with all
-//! that was synced.
+//! Random histories of appends, syncs and rewrites on storage that fails and loses power. What survives must be a base
+//! and a prefix of the later appends that includes everything synced.
 //!
 //! `BASALT_FILE_HISTORIES` (3000) is the number of histories; `BASALT_TEST_SEED` repeats one.
 
@@ -13,12 +13,12 @@ const HEAD: &[u8] = b"#head\r\n";
 const STEPS: usize = 40;
 const ALL: u64 = u64::MAX;
 
-/// What is appended, each as long as it likes.
+/// Returns a record to append. Lengths vary with `number`.
 fn record(number: usize) -> Vec<u8> {
     format!("<{number}{}>", ".".repeat(number * 7 % 23)).into_bytes()
 }
 
-/// A base that stands for so many records.
+/// Returns a base that represents `records` records.
 fn base(records: usize) -> Vec<u8> {
     format!("REDIS {records} {}", "b".repeat(40)).into_bytes()
 }
@@ -26,17 +26,17 @@ fn base(records: usize) -> Vec<u8> {
 struct History {
     disk: Forgetful,
     dice: Dice,
-    /// `None` while the node does not write one.
+    /// `None` while the node writes no append-only file.
     files: Option<AppendOnly<Forgetful>>,
-    /// Records that the node has made.
+    /// The number of records that the node has produced.
     made: usize,
-    /// As many have to survive,
+    /// The number of records that must survive.
     synced: usize,
-    /// in files that have to be there.
+    /// The files must exist after a restart.
     exists: bool,
-    /// The base of this append-only file is there.
+    /// The current append-only file has its base.
     has_base: bool,
-    /// A base is being written, which stands for so many records.
+    /// The number of records in the base that is being written, if any.
     rewrites: Option<usize>,
 }
 
@@ -63,9 +63,9 @@ impl History {
         }
     }
 
-    /// The node begins an append-only file, in place of an old one if it had one.
+    /// Starts an append-only file, replacing any old one.
     fn start(&mut self) {
-        // What it made while it wrote none.
+        // Records produced while the append-only file was off.
         self.made += self.dice.below(3);
         (self.rewrites, self.has_base) = (None, false);
         let disk = self.disk.clone();
@@ -111,7 +111,7 @@ impl History {
         }
     }
 
-    /// Syncs while it appends more, of which nothing is known then.
+    /// Syncs concurrently with a further append, which the sync does not cover.
     fn sync_beside(&mut self) -> io::Result<()> {
         let mut file = self.files().open_tail()?;
         let (len, made) = (self.files().begin_sync()?, self.made);
@@ -126,11 +126,11 @@ impl History {
         self.files().sync()
     }
 
-    /// The records that are taken back are the next to be appended.
+    /// Rolls back. The discarded records are the next to be appended.
     fn roll_back(&mut self) {
         assert!(
             self.files().sync().is_err() || self.files().roll_back().unwrap() == 0,
-            "nothing goes on behind an error"
+            "nothing succeeds after an error"
         );
         if self.dice.below(3) == 0 {
             self.disk.fail_after(Some(self.dice.below(3)));
@@ -179,7 +179,7 @@ impl History {
         self.files = None;
         self.disk.crash();
         if self.dice.below(2) == 0 {
-            // The start fails as well, somewhere, and power is lost again.
+            // The restart also fails at a random point, and power is lost again.
             self.disk.fail_after(Some(self.dice.below(15)));
             if let Ok(Some(mut files)) = AppendOnly::open(self.disk.clone(), FOLDER, FILE) {
                 let _ = files.resume();
@@ -189,7 +189,7 @@ impl History {
         self.open();
     }
 
-    /// The process ends, and another begins.
+    /// Simulates a process restart.
     fn restart(&mut self) {
         self.disk.fail_after(None);
         let was_complete = self.files.is_some() && self.has_base;
@@ -198,7 +198,7 @@ impl History {
         assert!(!was_complete || self.made == made, "{made} were written, {} are there", self.made);
     }
 
-    /// Loads what is there, and goes on with it.
+    /// Loads the existing files and resumes appending.
     fn open(&mut self) {
         (self.rewrites, self.files) = (None, None);
         let Some(mut files) = AppendOnly::open(self.disk.clone(), FOLDER, FILE).unwrap() else {
@@ -219,7 +219,7 @@ impl History {
     }
 }
 
-/// The records of all parts, the last of which is cut where they end.
+/// Counts the records in all parts, and truncates the last part after its last whole record.
 fn load(disk: &Forgetful, files: &mut AppendOnly<Forgetful>) -> usize {
     let parts = files.parts();
     let mut records = 0;
@@ -272,7 +272,7 @@ fn a_failed_append_takes_back_itself_and_a_failed_sync_what_was_not_synced() {
     files.append(&[b"one"]).unwrap();
     disk.fail_after(Some(0));
     assert!(files.append(&[b" two"]).is_err());
-    assert!(files.append(&[b" two"]).is_err() && files.sync().is_err(), "not behind a part");
+    assert!(files.append(&[b" two"]).is_err() && files.sync().is_err(), "nothing succeeds after a partial write");
     assert_eq!(files.roll_back().unwrap(), 0);
     files.append(&[b" three"]).unwrap();
     disk.fail_after(Some(0));

@@ -1,4 +1,4 @@
-//! The checks of an append-only file, of one file or by its manifest, and the cuts that put it right.
+//! `basalt check-aof`: checks a single append-only file or all parts of a manifest, and repairs by truncation.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, OpenOptions};
@@ -21,12 +21,12 @@ use crate::types::byte_text;
 pub struct Options {
     /// Whether a damaged end may be cut off.
     pub fixes: bool,
-    /// What was run after this Unix time is cut off.
+    /// Commands run after this Unix time are truncated.
     pub until_s: Option<u64>,
 }
 
 impl Options {
-    /// The options and the file.
+    /// Parses the arguments into the options and the file path.
     pub fn parse(args: &[OsString]) -> Option<(Options, &OsStr)> {
         let (path, args) = args.split_last()?;
         let mut options = Options::default();
@@ -42,14 +42,14 @@ impl Options {
     }
 }
 
-/// One of the files.
+/// One file to check.
 struct Part<'a> {
     path: &'a Path,
-    /// As it is called in what is said.
+    /// The name used in the output.
     name: String,
     /// `AOF`, `BASE AOF`, `INCR AOF`.
     kind: &'static str,
-    /// Only the last one may be cut: what follows has come later.
+    /// Only the last part may be truncated, because later parts depend on earlier ones.
     is_last: bool,
 }
 
@@ -60,7 +60,7 @@ pub struct Session<'a> {
 }
 
 impl Session<'_> {
-    /// Checks a file, or all files of a manifest. Whether they are whole, or are now.
+    /// Checks a file, or all files of a manifest. Returns whether they are valid, possibly after a repair.
     pub fn check(&mut self, path: &Path) -> io::Result<bool> {
         let mut text = Vec::new();
         let read = File::open(path).and_then(|file| file.take(MAX_MANIFEST_BYTES).read_to_end(&mut text));
@@ -138,7 +138,7 @@ impl Session<'_> {
         self.conclude(part, &file, source.len(), &scan)
     }
 
-    /// Says what was found, and does what is to be done about it.
+    /// Reports the scan's result and truncates the file if requested.
     fn conclude(&mut self, part: &Part<'_>, file: &File, size: usize, scan: &Scan) -> io::Result<bool> {
         let Part { name, kind, .. } = part;
         let Scan { whole_bytes, line, end, .. } = scan;
@@ -162,7 +162,7 @@ impl Session<'_> {
         }
         if !part.is_last {
             return self.refuse(format_args!(
-                "Failed to truncate AOF {name} because it is not the last file: what is behind it would not fit. Restore it from a backup."
+                "Failed to truncate AOF {name} because it is not the last file: the later files depend on it. Restore it from a backup."
             ));
         }
         writeln!(self.out, "The last {beyond} of {size} bytes of {name} will be cut off; {whole_bytes} remain.")?;
@@ -184,7 +184,7 @@ impl Session<'_> {
         if !part.is_last {
             return self.refuse(format_args!(
                 "Failed to truncate AOF {name} to timestamp {until_s} to offset {len} because it is not the last file.\n\
-                 To do it all the same, take the files behind it out of the manifest first."
+                 To truncate it anyway, first remove the later files from the manifest."
             ));
         }
         self.cut(part, file, len, format_args!("Successfully truncated AOF {name} to timestamp {until_s}"))
@@ -206,7 +206,7 @@ impl Session<'_> {
     }
 }
 
-/// Whether the first line that is no comment is one of a manifest.
+/// Whether the first non-comment line is a manifest entry.
 fn is_manifest(text: &[u8]) -> bool {
     let mut lines = without_byte_order_mark(text).split(|&byte| byte == b'\n');
     lines.find(|line| !line.starts_with(b"#")).is_some_and(|line| line.starts_with(b"file"))
@@ -214,6 +214,6 @@ fn is_manifest(text: &[u8]) -> bool {
 
 fn begins_as_rdb(path: &Path) -> bool {
     let mut begin = [0; SIGNATURE_BYTES];
-    // What cannot be read is found out when it is checked.
+    // A read error is reported later, by the check itself.
     File::open(path).and_then(|mut file| file.read_exact(&mut begin)).is_ok() && has_signature(&begin)
 }

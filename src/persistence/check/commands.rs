@@ -1,4 +1,4 @@
-//! Follows the commands of an append-only file, with the lines between them.
+//! Scans the commands and annotations of an append-only file for damage.
 
 use super::conversion::conversion;
 use super::rdb::shown;
@@ -6,22 +6,22 @@ use super::source::{Flaw, Source};
 use crate::persistence::annotations::{Annotation, MAX_LINE_BYTES};
 use crate::types::numbers::parse_i64;
 
-/// The longest line with a number that is understood.
+/// The maximum length of a `*` or `$` header line.
 const MAX_NUMBER_LINE_BYTES: usize = 32;
 
-/// How many possible beginnings of a command are tried at the end of a file. The last command has one, plus any in its
-/// arguments.
+/// The maximum number of candidate command starts tried at the end of a file. The last command has one, plus any inside
+/// its arguments.
 const MAX_COMMAND_STARTS: usize = 16;
 
 /// A write that is cut short by a crash or a full disk ends at a multiple of this many bytes of the file.
 const SECTOR_BYTES: usize = 512;
 
-/// How far an append-only file was followed.
+/// The result of scanning an append-only file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
-    /// Behind the last command that is whole, and whose transaction is.
+    /// The offset after the last complete command that is not part of an unfinished transaction.
     pub whole_bytes: usize,
-    /// The number of the line that begins there. An argument is a line, whatever it has in it.
+    /// The line number at that offset. An argument counts as one line, whatever it contains.
     pub line: u64,
     pub end: End,
     /// The only damage is that the file ends too early, as after a crash.
@@ -32,9 +32,9 @@ pub struct Scan {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// That is all there is.
+    /// The file ends cleanly.
     Whole,
-    /// What follows is of a later time than was asked for.
+    /// The remaining commands are later than the requested timestamp.
     Later,
     Damaged(Flaw),
 }
@@ -43,13 +43,13 @@ struct Scanner<'s, 'a> {
     source: &'s mut Source<'a>,
     at: usize,
     line: u64,
-    /// Where the transaction begins that has not ended yet.
+    /// The offset of the MULTI of the open transaction.
     transaction: Option<usize>,
     is_torn: bool,
     is_in_argument: bool,
 }
 
-/// Follows the commands from `from` on, as far as they were run by `until`, in Unix time.
+/// Scans the commands starting at offset `from`, up to the Unix time `until_s`.
 pub fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan {
     let mut scanner = Scanner { source, at: from, line: 1, transaction: None, is_torn: false, is_in_argument: false };
     loop {
@@ -73,7 +73,7 @@ pub fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan 
 }
 
 impl<'a> Scanner<'_, 'a> {
-    /// Takes one command or line, or says why there is none to take.
+    /// Consumes one command or annotation, or returns why the scan ends.
     fn step(&mut self, until_s: Option<u64>) -> Result<Option<End>, Flaw> {
         if !self.source.reach(self.at + 1)? {
             self.is_torn = self.transaction.is_some();
@@ -117,7 +117,7 @@ impl<'a> Scanner<'_, 'a> {
         Ok(())
     }
 
-    /// Takes a line of `prefix` and a number.
+    /// Consumes a line made of `prefix` and a number.
     fn number(&mut self, prefix: u8, min: i64) -> Result<u64, Flaw> {
         let begin = self.at;
         let line = self.take_line(MAX_NUMBER_LINE_BYTES)?;
@@ -131,7 +131,7 @@ impl<'a> Scanner<'_, 'a> {
         }
     }
 
-    /// Takes an argument and the end of its line.
+    /// Consumes an argument and its line end.
     fn argument(&mut self, len: u64) -> Result<&'a [u8], Flaw> {
         let left = self.source.len() - self.at;
         let Some(len) = usize::try_from(len).ok().filter(|len| len.checked_add(2).is_some_and(|len| len <= left))
@@ -146,8 +146,8 @@ impl<'a> Scanner<'_, 'a> {
             return self.flaw(what);
         };
         self.source.reach(self.at + len + 2)?;
-        let (argument, behind) = self.source.rest(self.at).split_at(len);
-        if !behind.starts_with(b"\r\n") {
+        let (argument, after) = self.source.rest(self.at).split_at(len);
+        if !after.starts_with(b"\r\n") {
             self.at += len;
             let hint = "was a value edited, or were line ends converted?";
             return self.flaw(format!("expected the end of an argument, read {} ({hint})", self.next_bytes()));
@@ -157,7 +157,7 @@ impl<'a> Scanner<'_, 'a> {
         Ok(argument)
     }
 
-    /// Takes a line with its end, which must come within `max` bytes.
+    /// Consumes a line and its line end, which must come within `max` bytes.
     fn take_line(&mut self, max: usize) -> Result<&'a [u8], Flaw> {
         loop {
             let rest = self.source.rest(self.at);
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn damage_is_said_with_its_place() {
-        for (behind, at, what) in [
+        for (after, at, what) in [
             ("x", 0, "not with \"x\""),
             ("*1\n", 0, "expected '*' and a number, read \"*1\\n\""),
             ("*0\r\n", 0, "expected '*'"),
@@ -266,10 +266,10 @@ mod tests {
             ("*1\r\n$5\r\nMULTI\r\n*1\r\n$5\r\nMULTI\r\n", 15, "Unexpected MULTI"),
             ("*111111111111111111111111111111111111", 0, "no line ends within"),
         ] {
-            let scan = scan_text(&format!("{SET}{behind}"), None);
-            let End::Damaged(flaw) = &scan.end else { panic!("{behind:?} is not found") };
-            assert!(flaw.what.contains(what), "{behind:?}: {flaw:?}");
-            assert_eq!((scan.whole_bytes, flaw.at), (SET.len(), (SET.len() + at) as u64), "{behind:?}: {flaw:?}");
+            let scan = scan_text(&format!("{SET}{after}"), None);
+            let End::Damaged(flaw) = &scan.end else { panic!("{after:?} is not found") };
+            assert!(flaw.what.contains(what), "{after:?}: {flaw:?}");
+            assert_eq!((scan.whole_bytes, flaw.at), (SET.len(), (SET.len() + at) as u64), "{after:?}: {flaw:?}");
         }
     }
 
@@ -279,7 +279,7 @@ mod tests {
             let scan = scan(&mut Source::of_bytes(text.as_bytes(), step), 0, Some(5));
             prop_assert!(scan.whole_bytes <= text.len());
             prop_assert!(scan.end != End::Whole || scan.whole_bytes == text.len());
-            // What is whole is whole by itself.
+            // The valid prefix is a valid file by itself.
             prop_assert_eq!(scan_text(&text[..scan.whole_bytes], None).end, End::Whole);
         }
 

@@ -1,4 +1,5 @@
-//! Recognises files that an editor, git or a transfer has converted. Their data are still there, so cutting is wrong.
+//! Recognises files that an editor, git or a transfer has converted. Their data is intact, so truncation would be
+//! wrong.
 
 /// What the operator can do about a conversion.
 pub const ADVICE: &str = "Undo that change or restore the original file; editors and git must treat it as binary.";

@@ -1,10 +1,10 @@
-//! `basalt check-rdb` and `basalt check-aof`: whether files are whole, and if not, where they are damaged and what can be done.
+//! `basalt check-rdb` and `basalt check-aof`: validate files, locate any damage and suggest a remedy.
 //!
-//! Guarantees
-//! - exit codes, questions, and the lines that scripts look for are those of redis-check-rdb and redis-check-aof
-//! - a file may hold anything and be of any length: it is mapped, not read into memory
-//! - nothing is changed but the end of an append-only file, and only where `--fix` or `--truncate-to-timestamp` says so
-//! - what is cut off is kept in a side file
+//! Invariants
+//! - Exit codes, prompts, and the lines that scripts look for match redis-check-rdb and redis-check-aof.
+//! - A file may have any content and any length: it is mapped, not read into memory.
+//! - Only the end of an append-only file is ever changed, and only with `--fix` or `--truncate-to-timestamp`.
+//! - Truncated bytes are kept in a side file.
 
 pub mod aof;
 pub mod commands;
@@ -25,13 +25,13 @@ use source::Source;
 const RDB_USAGE: &str = "Usage: basalt check-rdb FILE...";
 const AOF_USAGE: &str = "Usage: basalt check-aof [--fix] [--truncate-to-timestamp SECONDS] FILE|MANIFEST";
 
-/// Runs a checker as the whole process. Whether all is well.
+/// Runs a checker on the process's standard streams. Returns whether the check passed.
 pub fn main(checker: Checker, args: &[OsString]) -> bool {
-    // An error: nobody reads what is said.
+    // An error means that stdout is closed, so it cannot be reported.
     run(checker, args, &mut io::stdout().lock(), &mut io::stdin().lock()).unwrap_or(false)
 }
 
-/// Runs a checker with these arguments. Whether all is well. An error is one of `out`.
+/// Runs a checker with `args` and returns whether the check passed. Errors come from writing to `out`.
 pub fn run(checker: Checker, args: &[OsString], out: &mut dyn Write, input: &mut dyn BufRead) -> io::Result<bool> {
     let usage = match checker {
         Checker::Rdb => RDB_USAGE,

@@ -1,4 +1,4 @@
-//! Reads RDB data from its beginning to its end, and tells what is in it.
+//! `basalt check-rdb`: reads RDB data from start to end and reports its contents.
 
 use std::io::{self, Write};
 
@@ -9,10 +9,11 @@ use crate::resp::parser::MAX_BULK_BYTES;
 use crate::types::Encodings;
 use crate::types::quote::quote;
 
-/// Values up to this length are decoded, which takes up to a hundred times as much memory; of longer ones the parts are followed.
+/// Values up to this length are decoded, which can take a hundred times as much memory. Only the framing of longer
+/// values is checked.
 const MAX_DECODED_BYTES: usize = 1 << 20;
 
-/// As much is shown of a key, and of what is wrong.
+/// The maximum number of bytes shown of a key or of damaged data.
 const SHOWN_BYTES: usize = 32;
 
 #[derive(Default)]
@@ -38,7 +39,8 @@ impl Counts {
     }
 }
 
-/// Checks the RDB data that `source` begins with. Where it ends; `None` if it is damaged. An error is one of `out`.
+/// Checks the RDB data at the start of `source`. Returns its end offset, or `None` if it is damaged. Errors come from
+/// writing to `out`.
 pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Write) -> io::Result<Option<usize>> {
     writeln!(out, "[offset 0] Checking RDB file {name}")?;
     let mut reader = Reader::new(MAX_BULK_BYTES, true);
@@ -49,15 +51,15 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
             Err(failure) => break failure,
         };
         let mut bytes = &source.rest(at)[..length];
-        let behind = at + length;
+        let end_offset = at + length;
         match reader.next(&mut bytes) {
             Ok(Some(Item::End)) => {
                 let is_summed = source.rest(at)[..length].iter().skip(1).any(|&byte| byte != 0);
                 let sum = if is_summed { "Checksum OK" } else { "It was saved without a checksum" };
-                writeln!(out, "[offset {behind}] {sum}")?;
-                writeln!(out, "[offset {behind}] \\o/ RDB looks OK! \\o/")?;
+                writeln!(out, "[offset {end_offset}] {sum}")?;
+                writeln!(out, "[offset {end_offset}] \\o/ RDB looks OK! \\o/")?;
                 counts.tell(out)?;
-                return Ok(Some(behind));
+                return Ok(Some(end_offset));
             }
             Ok(Some(Item::Record { record, .. })) => {
                 if let Err(reason) = decode(&record) {
@@ -68,9 +70,9 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
             }
             Ok(Some(Item::Aux { key, value })) => {
                 let (key, value) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&value));
-                writeln!(out, "[offset {behind}] AUX FIELD {key} = '{value}'")?;
+                writeln!(out, "[offset {end_offset}] AUX FIELD {key} = '{value}'")?;
             }
-            Ok(Some(Item::SelectDb(db))) => writeln!(out, "[offset {behind}] Selecting DB ID {db}")?,
+            Ok(Some(Item::SelectDb(db))) => writeln!(out, "[offset {end_offset}] Selecting DB ID {db}")?,
             Ok(Some(
                 Item::Version(_)
                 | Item::Resize { .. }
@@ -78,18 +80,20 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
                 | Item::SlotImport
                 | Item::FunctionLibrary { .. },
             )) => {}
-            Ok(None) => break (Flaw { at: at as u64, what: "the data goes on behind its end".to_owned() }, false),
+            Ok(None) => {
+                break (Flaw { at: at as u64, what: "unexpected bytes follow the end of the data".to_owned() }, false);
+            }
             Err(error) => {
                 break (Flaw { at: error.offset, what: error.reason.to_string() }, error.reason.is_unsupported());
             }
         }
-        at = behind;
+        at = end_offset;
     };
     writeln!(out, "--- RDB ERROR DETECTED ---")?;
     writeln!(out, "[offset {}] {name}: {}", flaw.at, flaw.what)?;
     let begins = source.rest(at);
     if !begins.is_empty() {
-        writeln!(out, "[additional info] What was being read begins at byte {at}: {}", shown(begins))?;
+        writeln!(out, "[additional info] The item being read begins at byte {at}: {}", shown(begins))?;
     }
     counts.tell(out)?;
     if let Some(conversion) = conversion(source.rest(0)) {
@@ -102,21 +106,21 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
     Ok(None)
 }
 
-/// How long the item is that begins at `at`. An error also says whether the item is merely unsupported.
+/// Returns the length of the item at offset `at`. An error also says whether the item is merely unsupported.
 fn item_length(source: &mut Source<'_>, reader: &mut Reader, at: usize) -> Result<usize, (Flaw, bool)> {
     loop {
         let mut rest = source.rest(at);
         match reader.item_length(rest) {
             Ok(length) => return Ok(length),
             Err(reason @ Reason::Incomplete { missing }) => {
-                // Grows with the item, so that a long one is not gone through too often.
+                // Read ahead in proportion to the item, so that a long item is not rescanned too often.
                 let wanted = usize::try_from(missing).unwrap_or(usize::MAX).max(rest.len() / 2);
                 if !source.more(wanted).map_err(|flaw| (flaw, false))? {
                     return Err((Flaw { at: source.len() as u64, what: reason.to_string() }, false));
                 }
             }
             Err(reason) => {
-                // Knows the place as well.
+                // `next` fails too, and reports the exact offset.
                 let at = reader.next(&mut rest).err().map_or(at as u64, |error| error.offset);
                 return Err((Flaw { at, what: reason.to_string() }, reason.is_unsupported()));
             }
@@ -216,7 +220,7 @@ mod tests {
         fn any_damage_is_found(at: prop::sample::Index, byte: u8, cut: prop::sample::Index, step in 1..500usize) {
             let mut bytes = file(6);
             let at = at.index(bytes.len());
-            // Zeros in place of the checksum say that there is none.
+            // An all-zero checksum means that the file has none.
             let is_changed = bytes[at] != byte;
             bytes[at] = byte;
             prop_assert_eq!(check_bytes(&bytes, step).0.is_none(), is_changed, "byte {}", at);

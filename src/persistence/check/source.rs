@@ -1,7 +1,7 @@
-//! A file of any length as one slice.
+//! Presents a file of any length as one slice.
 //!
-//! It is mapped, so that the kernel keeps no more of it in memory than there is room for. What is looked at was read from the file right before, as a mapping can
-//! tell of a bad disk only by ending the process.
+//! The file is mapped, so the kernel can evict its pages. Each range is read with `read_at` just before it is accessed,
+//! because a mapping can report a disk error only by killing the process.
 
 use std::fs::File;
 use std::io;
@@ -9,18 +9,18 @@ use std::os::unix::fs::FileExt;
 
 use crate::base::sys::MappedFile;
 
-/// What is read at once, at least.
+/// The minimum number of bytes made readable at once.
 const STEP_BYTES: usize = 1 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Where something is wrong, and what.
+/// The offset and description of damage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flaw {
     pub at: u64,
     pub what: String,
 }
 
-/// Bytes that are known to be readable up to some place.
+/// Bytes of which a growing prefix is verified to be readable.
 pub struct Source<'a> {
     bytes: &'a [u8],
     readable: usize,
@@ -34,7 +34,7 @@ impl<'a> Source<'a> {
         Source { bytes: mapped.bytes(), readable: 0, step: STEP_BYTES, file: Some((file, buffer)) }
     }
 
-    /// Bytes in memory, which become readable in steps of this length.
+    /// Wraps bytes in memory, which become readable `step` bytes at a time.
     pub fn of_bytes(bytes: &'a [u8], step: usize) -> Source<'a> {
         Source { bytes, readable: 0, step, file: None }
     }
@@ -47,12 +47,12 @@ impl<'a> Source<'a> {
         self.bytes.is_empty()
     }
 
-    /// What is readable from `at` on.
+    /// Returns the readable bytes starting at `at`.
     pub fn rest(&self, at: usize) -> &'a [u8] {
         self.bytes[..self.readable].get(at..).unwrap_or_default()
     }
 
-    /// Makes at least `wanted` more bytes readable, or all. Whether there were any.
+    /// Makes at least `wanted` more bytes readable, or all that remain. Returns false at the end of the file.
     pub fn more(&mut self, wanted: usize) -> Result<bool, Flaw> {
         let end = self.readable.saturating_add(wanted.max(self.step)).min(self.len());
         if end == self.readable {
@@ -65,7 +65,7 @@ impl<'a> Source<'a> {
         while self.readable < end {
             let at = self.readable as u64;
             let what = match file.read_at(buffer, at) {
-                Ok(0) => "the file has become shorter meanwhile".to_owned(),
+                Ok(0) => "the file shrank while it was being read".to_owned(),
                 Ok(read) => {
                     self.readable = (self.readable + read).min(self.bytes.len());
                     continue;
@@ -78,7 +78,7 @@ impl<'a> Source<'a> {
         Ok(true)
     }
 
-    /// Makes everything up to `end` readable. Whether there is so much.
+    /// Makes everything up to `end` readable. Returns false if the file is shorter.
     pub fn reach(&mut self, end: usize) -> Result<bool, Flaw> {
         while self.readable < end {
             if !self.more(end - self.readable)? {
