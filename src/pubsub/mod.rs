@@ -1,11 +1,11 @@
-//! Publish/subscribe as one core knows it: who listens here, and how many listen on each other core.
+//! Pub/Sub subscriptions as one shard sees them: its own subscribers, and the subscriber counts of the other shards.
 //!
-//! Guarantees
-//! - every subscription is held by the core of its client; all other cores know how many a name has there
-//! - a name without subscribers on any core is not known
-//! - subscribers of a name are served in the order in which they subscribed
+//! Invariants
+//! - Every subscription is held by its client's shard. The other shards know only the count per name.
+//! - A name with no subscribers on any shard has no entry.
+//! - The subscribers of a name are served in subscription order.
 //!
-//! Knows sockets as opaque ids, and nothing of protocols, messages or how cores talk to each other.
+//! Treats sockets as opaque IDs. Knows nothing about protocols, messages or communication between shards.
 
 mod registry;
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! The subscriptions of one core's clients, and the counts that the other cores have announced.
+//! The subscriptions of one shard's clients, and the counts that the other shards have announced.
 //!
 //! Invariants
-//! - a client is among a topic's subscribers exactly when the topic is among the client's subscriptions
-//! - a topic's count of this core is the number of its subscribers here
-//! - no topic is without any count above zero, and no client without a subscription is known
+//! - A client is among a topic's subscribers exactly when the topic is among the client's subscriptions.
+//! - A topic's count for this shard equals the number of its local subscribers.
+//! - Every topic has a non-zero count, and every known client has a subscription.
 
 use std::iter;
 
@@ -13,13 +13,13 @@ use hashbrown::HashMap;
 use crate::runtime::{ExecutorId, SocketId};
 use crate::types::glob::{self, Case};
 
-/// What a name that is subscribed to stands for.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     Channel,
-    /// A glob pattern over the names of channels.
+    /// A glob pattern over channel names.
     Pattern,
-    /// A channel of its own name space, which no pattern reaches.
+    /// A sharded channel (SSUBSCRIBE). These have their own namespace and never match patterns.
     ShardChannel,
 }
 
@@ -27,7 +27,7 @@ impl Kind {
     pub const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
 }
 
-/// One subscriber more or less on another core.
+/// A subscriber joining or leaving on another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Joined,
@@ -47,7 +47,8 @@ impl Counts {
         self.channels + self.patterns + self.shard_channels
     }
 
-    /// The number that confirms a subscription: channels and patterns count together, shard channels apart.
+    /// Returns the count in a subscription confirmation: channels and patterns count together, shard channels
+    /// separately.
     pub fn confirmed(self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.channels + self.patterns,
@@ -56,25 +57,25 @@ impl Counts {
     }
 }
 
-/// A name that somebody is subscribed to.
+/// A channel or pattern with at least one subscriber.
 pub struct Topic {
-    /// Those here, by the number of their subscription, which ascends.
+    /// The local subscribers, in ascending order of subscription number.
     subscribers: Vec<(u64, SocketId)>,
-    /// How many there are on each core.
+    /// The number of subscribers on each shard.
     counts: Box<[u32]>,
 }
 
 impl Topic {
-    fn new(cores: usize) -> Topic {
-        Topic { subscribers: Vec::new(), counts: vec![0; cores].into() }
+    fn new(shards: usize) -> Topic {
+        Topic { subscribers: Vec::new(), counts: vec![0; shards].into() }
     }
 
-    /// The subscribers here, in order of subscription.
+    /// Returns the local subscribers in subscription order.
     pub fn subscribers(&self) -> impl ExactSizeIterator<Item = SocketId> + '_ {
         self.subscribers.iter().map(|(_, socket)| *socket)
     }
 
-    /// How many subscribers each core has.
+    /// Returns the number of subscribers on each shard.
     pub fn counts(&self) -> &[u32] {
         &self.counts
     }
@@ -122,7 +123,7 @@ impl Subscriptions {
 
 pub struct Registry {
     here: ExecutorId,
-    cores: usize,
+    shards: usize,
     channels: Topics,
     patterns: Topics,
     shard_channels: Topics,
@@ -132,11 +133,11 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// The registry of core `here` of `cores`.
-    pub fn new(here: ExecutorId, cores: usize) -> Registry {
+    /// Creates the registry of shard `here` in a node with `shards` shards.
+    pub fn new(here: ExecutorId, shards: usize) -> Registry {
         Registry {
             here,
-            cores,
+            shards,
             channels: Topics::default(),
             patterns: Topics::default(),
             shard_channels: Topics::default(),
@@ -145,13 +146,13 @@ impl Registry {
         }
     }
 
-    /// There are more cores, which have no subscribers.
-    pub fn set_cores(&mut self, cores: usize) {
-        self.cores = cores;
+    /// Grows the number of shards. The new shards have no subscribers.
+    pub fn set_cores(&mut self, shards: usize) {
+        self.shards = shards;
         for topic in
             [&mut self.channels, &mut self.patterns, &mut self.shard_channels].into_iter().flat_map(Topics::values_mut)
         {
-            topic.counts = topic.counts.iter().copied().chain(iter::repeat(0)).take(cores).collect();
+            topic.counts = topic.counts.iter().copied().chain(iter::repeat(0)).take(shards).collect();
         }
     }
 
@@ -171,9 +172,9 @@ impl Registry {
         }
     }
 
-    // Clients of this core
+    // Clients of this shard
 
-    /// Subscribes a client; whether it was not before.
+    /// Subscribes a client. Returns false if it was already subscribed.
     pub fn subscribe(&mut self, kind: Kind, name: Bytes, client: SocketId) -> bool {
         let number = self.next;
         let subscriptions = self.clients.entry(client).or_default().of_mut(kind);
@@ -181,14 +182,14 @@ impl Registry {
             return false;
         }
         self.next += 1;
-        let (here, cores) = (self.here, self.cores);
-        let topic = self.topics_mut(kind).entry(name).or_insert_with(|| Topic::new(cores));
+        let (here, shards) = (self.here, self.shards);
+        let topic = self.topics_mut(kind).entry(name).or_insert_with(|| Topic::new(shards));
         topic.subscribers.push((number, client));
         topic.counts[here] += 1;
         true
     }
 
-    /// Ends a subscription; whether there was one.
+    /// Removes a subscription. Returns whether it existed.
     pub fn unsubscribe(&mut self, kind: Kind, name: &[u8], client: SocketId) -> bool {
         let Some(subscriptions) = self.clients.get_mut(&client) else { return false };
         let Some(number) = subscriptions.of_mut(kind).remove(name) else { return false };
@@ -199,7 +200,7 @@ impl Registry {
         true
     }
 
-    /// Ends all subscriptions of a client; what they were.
+    /// Removes and returns all subscriptions of a client.
     pub fn leave(&mut self, client: SocketId) -> Vec<(Kind, Bytes)> {
         let Some(subscriptions) = self.clients.remove(&client) else { return Vec::new() };
         let mut left = Vec::with_capacity(subscriptions.counts().total());
@@ -234,7 +235,7 @@ impl Registry {
         self.clients.get(&client).map(Subscriptions::counts).unwrap_or_default()
     }
 
-    /// What a client is subscribed to, in order of subscription.
+    /// Returns a client's subscriptions in subscription order.
     pub fn subscriptions(&self, kind: Kind, client: SocketId) -> Vec<Bytes> {
         let Some(subscriptions) = self.clients.get(&client) else { return Vec::new() };
         let mut names: Vec<_> = subscriptions.of(kind).iter().collect();
@@ -242,29 +243,29 @@ impl Registry {
         names.into_iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// What the clients of this core are subscribed to: each name as often as it has subscribers here.
+    /// Iterates over the subscriptions of this shard's clients. A name appears once per local subscriber.
     pub fn all_subscriptions(&self, kind: Kind) -> impl Iterator<Item = &Bytes> {
         self.clients.values().flat_map(move |subscriptions| subscriptions.of(kind).keys())
     }
 
-    /// How many clients of this core are subscribed to anything.
+    /// Returns the number of this shard's clients that have a subscription.
     pub fn clients(&self) -> usize {
         self.clients.len()
     }
 
-    // Other cores
+    // Other shards
 
-    /// Takes note that another core has one subscriber more or less.
-    pub fn announced(&mut self, kind: Kind, name: &Bytes, core: ExecutorId, change: Change) {
-        debug_assert!(core != self.here, "a core counts its own subscribers itself");
-        let cores = self.cores;
+    /// Records that another shard has gained or lost a subscriber.
+    pub fn announced(&mut self, kind: Kind, name: &Bytes, shard: ExecutorId, change: Change) {
+        debug_assert!(shard != self.here, "a shard counts its own subscribers itself");
+        let shards = self.shards;
         let topics = self.topics_mut(kind);
-        let topic = topics.entry(name.clone()).or_insert_with(|| Topic::new(cores));
+        let topic = topics.entry(name.clone()).or_insert_with(|| Topic::new(shards));
         match change {
-            Change::Joined => topic.counts[core] += 1,
+            Change::Joined => topic.counts[shard] += 1,
             Change::Left => {
-                debug_assert!(topic.counts[core] > 0, "who leaves was announced before");
-                topic.counts[core] = topic.counts[core].saturating_sub(1);
+                debug_assert!(topic.counts[shard] > 0, "a leaving subscriber was announced earlier");
+                topic.counts[shard] = topic.counts[shard].saturating_sub(1);
             }
         }
         if topic.is_unused() {
@@ -274,12 +275,12 @@ impl Registry {
 
     // Names
 
-    /// Whether nobody on any core is subscribed to a channel or pattern.
+    /// Whether no shard has a channel or pattern subscriber.
     pub fn is_empty(&self) -> bool {
         self.channels.is_empty() && self.patterns.is_empty()
     }
 
-    /// Calls `f` with the topics that a message reaches: that of its channel, then those of the patterns that match it.
+    /// Calls `f` for each topic that a message matches: first its channel, then the matching patterns.
     #[inline]
     pub fn reached(&self, kind: Kind, channel: &[u8], mut f: impl FnMut(Option<&Bytes>, &Topic)) {
         if let Some(topic) = self.topics(kind).get(channel) {
@@ -295,12 +296,12 @@ impl Registry {
         }
     }
 
-    /// The names that anybody on any core is subscribed to.
+    /// Returns the names that have a subscriber on any shard.
     pub fn names(&self, kind: Kind) -> impl ExactSizeIterator<Item = &Bytes> {
         self.topics(kind).keys()
     }
 
-    /// How many subscribers a name has on all cores.
+    /// Returns the total number of subscribers of `name` across all shards.
     pub fn subscribers(&self, kind: Kind, name: &[u8]) -> u64 {
         self.topics(kind).get(name).map_or(0, |topic| topic.counts.iter().map(|count| u64::from(*count)).sum())
     }

@@ -1,4 +1,4 @@
-//! The registries of several cores beside a plain list of subscriptions.
+//! Tests the registries of several shards against a plain list of subscriptions.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,22 +25,22 @@ fn name(n: usize) -> Bytes {
 #[derive(Clone, Debug)]
 enum Step {
     Subscribe {
-        core: usize,
+        shard: usize,
         client: u32,
         kind: usize,
         name: usize,
     },
     Unsubscribe {
-        core: usize,
+        shard: usize,
         client: u32,
         kind: usize,
         name: usize,
     },
     Leave {
-        core: usize,
+        shard: usize,
         client: u32,
     },
-    /// One core takes the oldest announcement of another.
+    /// One shard receives the oldest announcement from another.
     Hear {
         from: usize,
         to: usize,
@@ -50,9 +50,9 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let one = || (0..CORES, 0..CLIENTS, 0..KINDS.len(), 0..NAMES.len());
     prop_oneof![
-        4 => one().prop_map(|(core, client, kind, name)| Step::Subscribe { core, client, kind, name }),
-        3 => one().prop_map(|(core, client, kind, name)| Step::Unsubscribe { core, client, kind, name }),
-        1 => (0..CORES, 0..CLIENTS).prop_map(|(core, client)| Step::Leave { core, client }),
+        4 => one().prop_map(|(shard, client, kind, name)| Step::Subscribe { shard, client, kind, name }),
+        3 => one().prop_map(|(shard, client, kind, name)| Step::Unsubscribe { shard, client, kind, name }),
+        1 => (0..CORES, 0..CLIENTS).prop_map(|(shard, client)| Step::Leave { shard, client }),
         4 => (0..CORES, 0..CORES).prop_map(|(from, to)| Step::Hear { from, to }),
     ]
 }
@@ -61,7 +61,7 @@ type Announcement = (Kind, Bytes, Change);
 
 struct Cores {
     registries: Vec<Registry>,
-    /// (from, to) and what is on its way.
+    /// The announcements in flight, by (from, to).
     on_the_way: BTreeMap<(usize, usize), VecDeque<Announcement>>,
     /// Every subscription, oldest first.
     model: Vec<(usize, u32, Kind, Bytes)>,
@@ -69,7 +69,7 @@ struct Cores {
 
 impl Cores {
     fn new() -> Cores {
-        let registries = (0..CORES).map(|core| Registry::new(core, CORES)).collect();
+        let registries = (0..CORES).map(|shard| Registry::new(shard, CORES)).collect();
         Cores { registries, on_the_way: BTreeMap::new(), model: Vec::new() }
     }
 
@@ -89,31 +89,31 @@ impl Cores {
 
     fn run(&mut self, step: &Step) {
         match *step {
-            Step::Subscribe { core, client, kind, name: n } => {
+            Step::Subscribe { shard, client, kind, name: n } => {
                 let (kind, name) = (KINDS[kind], name(n));
-                let is_new = !self.model.contains(&(core, client, kind, name.clone()));
-                assert_eq!(self.registries[core].subscribe(kind, name.clone(), socket(client)), is_new);
+                let is_new = !self.model.contains(&(shard, client, kind, name.clone()));
+                assert_eq!(self.registries[shard].subscribe(kind, name.clone(), socket(client)), is_new);
                 if is_new {
-                    self.announce(core, kind, &name, Change::Joined);
-                    self.model.push((core, client, kind, name));
+                    self.announce(shard, kind, &name, Change::Joined);
+                    self.model.push((shard, client, kind, name));
                 }
             }
-            Step::Unsubscribe { core, client, kind, name: n } => {
+            Step::Unsubscribe { shard, client, kind, name: n } => {
                 let (kind, name) = (KINDS[kind], name(n));
-                let known = self.model.iter().position(|known| *known == (core, client, kind, name.clone()));
-                assert_eq!(self.registries[core].unsubscribe(kind, &name, socket(client)), known.is_some());
+                let known = self.model.iter().position(|known| *known == (shard, client, kind, name.clone()));
+                assert_eq!(self.registries[shard].unsubscribe(kind, &name, socket(client)), known.is_some());
                 if let Some(index) = known {
                     self.model.remove(index);
-                    self.announce(core, kind, &name, Change::Left);
+                    self.announce(shard, kind, &name, Change::Left);
                 }
             }
-            Step::Leave { core, client } => {
-                let left = self.registries[core].leave(socket(client));
+            Step::Leave { shard, client } => {
+                let left = self.registries[shard].leave(socket(client));
                 let before = self.model.len();
-                self.model.retain(|(on, who, _, _)| (*on, *who) != (core, client));
+                self.model.retain(|(on, who, _, _)| (*on, *who) != (shard, client));
                 assert_eq!(before - self.model.len(), left.len());
                 for (kind, name) in left {
-                    self.announce(core, kind, &name, Change::Left);
+                    self.announce(shard, kind, &name, Change::Left);
                 }
             }
             Step::Hear { from, to } => {
@@ -122,10 +122,10 @@ impl Cores {
         }
     }
 
-    /// What a core knows of its own clients is exact at any time.
-    fn check_own(&self, core: usize) {
-        let registry = &self.registries[core];
-        let own = || self.model.iter().filter(|(on, ..)| *on == core);
+    /// Checks a shard's view of its own clients, which is exact at all times.
+    fn check_own(&self, shard: usize) {
+        let registry = &self.registries[shard];
+        let own = || self.model.iter().filter(|(on, ..)| *on == shard);
         for client in 0..CLIENTS {
             let of = |kind: Kind| own().filter(move |(_, who, of, _)| (*who, *of) == (client, kind));
             for kind in KINDS {
@@ -158,7 +158,7 @@ impl Cores {
                     None => expected.push((pattern, vec![socket(*client)])),
                 }
             }
-            // The channel comes first; which pattern comes before which is left open.
+            // The channel comes first; the order of patterns is unspecified.
             assert!(reached.iter().skip(1).all(|(pattern, _)| pattern.is_some()));
             reached.sort_by_key(|(pattern, _)| pattern.clone());
             expected.sort_by_key(|(pattern, _)| pattern.clone());
@@ -166,7 +166,7 @@ impl Cores {
         }
     }
 
-    /// When all has been heard, every core knows all counts, and no name that nobody is subscribed to.
+    /// Delivers all announcements, then checks that every shard has all counts and no name without subscribers.
     fn check_counts(&mut self) {
         for (from, to) in (0..CORES).flat_map(|from| (0..CORES).map(move |to| (from, to))) {
             while self.hear(from, to) {}
@@ -192,12 +192,12 @@ impl Cores {
 proptest! {
     #[test]
     fn registries_agree_with_the_list_of_subscriptions(steps in prop::collection::vec(step(), 1..150)) {
-        let mut cores = Cores::new();
+        let mut shards = Cores::new();
         for step in &steps {
-            cores.run(step);
-            (0..CORES).for_each(|core| cores.check_own(core));
+            shards.run(step);
+            (0..CORES).for_each(|shard| shards.check_own(shard));
         }
-        cores.check_counts();
+        shards.check_counts();
     }
 }
 
@@ -212,7 +212,7 @@ fn a_pattern_reaches_no_shard_channel() {
         reached.extend(topic.subscribers());
     });
     assert_eq!(reached, [socket(2)]);
-    registry.reached(Kind::ShardChannel, b"y", |_, _| panic!("nobody listens"));
+    registry.reached(Kind::ShardChannel, b"y", |_, _| panic!("there is no subscriber"));
 }
 
 #[test]

@@ -1,14 +1,16 @@
-//! A snapshot on its way from the cores to its readers.
+//! Assembles the shards' chunks into one snapshot byte stream, with flow control by its readers.
 //!
 //! Invariants
-//! - one snapshot at a time; the shards are through with one before the next is asked for
-//! - every reader gets the same bytes; a piece is kept until the slowest has it, and only then its shard may send more
-//! - the stream that a reader takes behind it begins at the offset of the cut
+//! - There is one snapshot at a time: the shards finish one before the next is requested.
+//! - Every reader gets the same bytes. A piece is kept until the slowest reader has it, and only then may its shard
+//!   send more.
+//! - The replication stream that follows the snapshot starts at the offset of the cut.
 //!
-//! A cut can have any number of consumers: [`Sink`]s (files), and readers that keep their own position and use [`Snapshot::read`] (replicas' sockets).
+//! A cut can have any number of consumers: [`Sink`]s (files), and readers that keep their own position and use
+//! [`Snapshot::read`] (replicas' sockets).
 //!
-//! To a replica that does not take a stream with an end mark (`REPLCONF capa eof`), or with `repl-diskless-sync no`, it goes by way of a file, as its
-//! length has to be said first.
+//! The snapshot goes through a file if its length must be sent first: for a replica without `REPLCONF capa eof`, or
+//! with `repl-diskless-sync no`.
 
 use std::collections::VecDeque;
 
@@ -20,40 +22,40 @@ use crate::rdb::frame::{Preamble, Totals, library_frame};
 use crate::rdb::{Header, StreamPosition, StreamWriter};
 use crate::resp::{ATTACH_MIN_BYTES, Out};
 
-/// How a snapshot gets to its replicas.
+/// How a snapshot reaches its consumers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// As it is made, with this mark at its end.
+    /// Streamed to replicas as it is produced, with this EOF mark.
     Direct { mark: String },
-    /// Through a file.
+    /// Sent to replicas through a temporary file.
     Spool,
-    /// It is for a file of the node itself. `is_base`: of an append-only file, which goes on behind it.
+    /// Written to one of the node's own files. `is_base` marks the base of an append-only file.
     File { is_base: bool },
 }
 
-/// How far a snapshot is.
+/// A snapshot's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Asked for.
+    /// Requested, but not cut yet.
     Starting,
-    /// Cut; the shards send it.
+    /// Cut, and the shards are sending chunks.
     Running,
-    /// All of it is here.
+    /// All chunks have arrived.
     Whole,
-    /// Nobody wants it; the shards have not confirmed yet.
+    /// Aborted, and awaiting the shards' confirmation.
     Aborting,
 }
 
-/// Some bytes of a snapshot.
+/// A contiguous part of a snapshot.
 struct Piece {
-    /// Where it ends in the snapshot.
+    /// The snapshot offset at which the piece ends.
     end: u64,
     bytes: Bytes,
-    /// Whose it is, and how many bytes of it count.
+    /// The shard that sent the piece, and the bytes of credit to return to it.
     credit: Option<(usize, usize)>,
 }
 
-/// What comes before, between and behind the chunks.
+/// The format-specific bytes before, between and after the chunks.
 enum Framing {
     None,
     Rdb(Box<StreamWriter>),
@@ -64,7 +66,7 @@ enum Framing {
 #[derive(Clone, Copy, Debug)]
 pub struct Sink(usize);
 
-/// Bytes that a sink was given, and those that it has confirmed.
+/// The numbers of bytes handed to a sink and confirmed by it.
 #[derive(Default)]
 struct Progress {
     given: u64,
@@ -76,21 +78,21 @@ pub struct Snapshot {
     pub format: SnapshotFormat,
     pub delivery: Delivery,
     pub stage: Stage,
-    /// `rdbchecksum`. What goes over a network always has one.
+    /// `rdbchecksum`. A snapshot sent over the network always has a checksum.
     pub has_checksum: bool,
-    /// Its place in the stream, once known.
+    /// The cut's offset in the replication stream, once known.
     pub offset: Option<u64>,
     framing: Framing,
     pieces: VecDeque<Piece>,
-    /// Where the first piece begins, and the last one ends.
+    /// The snapshot offsets at which the first piece begins and the last piece ends.
     begin: u64,
     end: u64,
-    /// The shard in whose record the last piece ends, and the chunks of others that came meanwhile.
+    /// The shard whose record is unfinished. Chunks from other shards queue in `waiting` meanwhile.
     open: Option<usize>,
     waiting: VecDeque<Chunk>,
-    /// Shards of the cut that have not sent all they have.
+    /// The number of shards that have not sent their last chunk.
     shards_left: u32,
-    /// Chunks that came before the place of the cut was known.
+    /// Chunks that arrived before the cut's offset was known.
     early: Vec<Chunk>,
     sinks: Vec<Progress>,
 }
@@ -116,7 +118,7 @@ impl Snapshot {
         }
     }
 
-    /// What it begins with, when the cut is known. `position`: its place in the stream, if that is known.
+    /// Writes the snapshot's header after the cut. `position` is the cut's position in the stream, if it has one.
     pub fn begin(&mut self, header: &SnapshotHeader, position: Option<StreamPosition<'_>>) {
         debug_assert_eq!(self.stage, Stage::Starting);
         self.stage = Stage::Running;
@@ -144,7 +146,7 @@ impl Snapshot {
         }
     }
 
-    /// Keeps a chunk until the place of the cut is known. Their number is bounded by the credit of the shards.
+    /// Keeps a chunk until the cut's offset is known. The shards' credit bounds the number of such chunks.
     pub fn put_off(&mut self, chunk: Chunk) {
         self.early.push(chunk);
     }
@@ -153,9 +155,9 @@ impl Snapshot {
         std::mem::take(&mut self.early)
     }
 
-    /// Takes a chunk in. `true` when it was the last of all.
+    /// Adds a chunk. Returns true if it completes the snapshot.
     pub fn chunk(&mut self, chunk: Chunk) -> bool {
-        // Their number is bounded by the credit of the shards.
+        // The shards' credit bounds the number of waiting chunks.
         self.waiting.push_back(chunk);
         while let Some(next) = self.waiting.iter().position(|chunk| self.open.is_none_or(|shard| chunk.shard == shard))
             && let Some(chunk) = self.waiting.remove(next)
@@ -206,17 +208,17 @@ impl Snapshot {
         }
     }
 
-    /// The length so far; of a whole one, all of it.
+    /// Returns the length so far, which is the total once the snapshot is complete.
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// Whether whoever has it up to there has all of it.
+    /// Whether the snapshot is complete and ends at `to`.
     pub fn ends_at(&self, to: u64) -> bool {
         self.stage == Stage::Whole && to == self.end
     }
 
-    /// Appends up to `max` bytes from `from` on to `out`; how many.
+    /// Appends up to `max` bytes, starting at `from`, to `out` and returns the count.
     pub fn read(&self, from: u64, max: usize, out: &mut Out) -> usize {
         debug_assert!((self.begin..=self.end).contains(&from));
         let mut taken = 0;
@@ -237,14 +239,14 @@ impl Snapshot {
         taken
     }
 
-    /// Adds a consumer. Only before anything is released.
+    /// Adds a consumer. Call it only before anything is released.
     pub fn add_sink(&mut self) -> Sink {
         debug_assert_eq!(self.begin, 0);
         self.sinks.push(Progress::default());
         Sink(self.sinks.len() - 1)
     }
 
-    /// The next piece for a sink, if it is here.
+    /// Returns the next piece for a sink, if it has arrived.
     pub fn next_for(&mut self, sink: Sink) -> Option<Bytes> {
         let progress = &mut self.sinks[sink.0];
         let piece = self.pieces.get(self.pieces.partition_point(|piece| piece.end <= progress.given))?;
@@ -252,7 +254,7 @@ impl Snapshot {
         Some(piece.bytes.clone())
     }
 
-    /// A sink has stored so many more bytes.
+    /// Records that a sink has stored `bytes` more bytes.
     pub fn confirm(&mut self, sink: Sink, bytes: usize) {
         self.sinks[sink.0].confirmed += bytes as u64;
     }
@@ -261,7 +263,7 @@ impl Snapshot {
         self.sinks[sink.0].confirmed
     }
 
-    /// Drops what is before `to` and confirmed by all sinks, and gives back the credit for it.
+    /// Drops the pieces before `to` that all sinks have confirmed, and returns their credit through `grant`.
     pub fn release(&mut self, to: u64, mut grant: impl FnMut(usize, usize)) {
         let to = self.sinks.iter().fold(to, |to, progress| to.min(progress.confirmed));
         while self.pieces.front().is_some_and(|piece| piece.end <= to)
@@ -302,7 +304,7 @@ fn rdb_head(
     (writer, head)
 }
 
-/// A snapshot without keys.
+/// Returns an RDB file without keys for the given stream position.
 pub fn empty_rdb(header: &SnapshotHeader, replication_id: &str, offset: u64) -> Vec<u8> {
     let position = StreamPosition { db: 0, replication_id, offset };
     let (writer, mut bytes) = rdb_head(header, Some(position), false, true);
@@ -310,7 +312,7 @@ pub fn empty_rdb(header: &SnapshotHeader, replication_id: &str, offset: u64) -> 
     bytes
 }
 
-/// A snapshot without keys and without a position in the replication stream, for the file after FLUSHALL.
+/// Returns an RDB file without keys or a stream position, to be saved after FLUSHALL.
 pub fn flushed_rdb(header: &SnapshotHeader, has_checksum: bool) -> Vec<u8> {
     let (writer, mut bytes) = rdb_head(header, None, false, has_checksum);
     bytes.extend(writer.finish());

@@ -1,47 +1,48 @@
-//! A snapshot of the whole node, put together from what each core sends of its part.
+//! A snapshot of the whole node, assembled from the chunks that each shard sends.
 //!
-//! Cores write down what they had at the cut (`keyspace/snapshot.rs`, `shard/data/snapshot.rs`) and send it as [`Chunk`]s. [`assembly`] makes one sequence of
-//! bytes of them, in the form that its readers want, keeps each piece until the slowest reader has it, and lets the core send more only then.
+//! Shards serialise their data as of the cut (`keyspace/snapshot.rs`, `shard/data/snapshot.rs`) and send it as
+//! [`Chunk`]s. [`assembly`] joins them into one byte stream in the readers' format. It keeps each piece until the
+//! slowest reader has it, and only then lets the shard send more.
 //!
-//! Knows neither who reads it, nor how it gets there.
+//! Knows nothing about the readers or the transport.
 
 pub mod assembly;
 
 use bytes::Bytes;
 
-/// The form of a snapshot.
+/// The encoding of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotFormat {
     /// Records of an RDB file.
     Rdb,
-    /// Compressed frames, which shards make and take.
+    /// Compressed frames, which shards encode and decode themselves.
     Frames,
 }
 
-/// What the head of a snapshot tells of the moment of its cut.
+/// Metadata about the node at the moment of the cut.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotHeader {
     pub unix_s: u64,
     pub used_memory: usize,
     pub databases: u32,
     pub shards: u32,
-    /// How many keys each database has, and how many of them expire: readers make room for them at once.
+    /// The numbers of keys and of expiring keys in each database, so that readers can preallocate.
     pub sizes: Vec<(u64, u64)>,
-    /// The code of each library of functions.
+    /// The source code of each function library.
     pub libraries: Vec<Bytes>,
 }
 
-/// A part of a snapshot.
+/// A part of a snapshot from one shard.
 pub struct Chunk {
-    /// Which snapshot.
+    /// The snapshot's ID.
     pub id: u64,
     pub shard: usize,
-    /// The database of all its records; of a frame it says so itself.
+    /// The database of all its records. A frame also records this itself.
     pub db: u32,
     pub records: u64,
-    /// Its last record goes on in the next chunk of the same core, before which no other core's may come.
+    /// The last record continues in this shard's next chunk, and no other shard's chunk may come between them.
     pub open: bool,
     pub data: Bytes,
-    /// This core has no more.
+    /// This is the shard's last chunk.
     pub last: bool,
 }

@@ -1,9 +1,9 @@
-//! The invalidations that other shards have for the clients of one shard.
+//! The inbox for invalidations that other shards send to one shard's clients.
 //!
-//! Mailboxes keep order only between two executors, but a write can reach a client by way of a third one, or through
-//! the writer's next request. So invalidations bypass the mailboxes. The sender puts them here before any message or
-//! reply leaves it, and the receiver empties its inbox before it handles any message or request. Whatever follows from
-//! a write therefore finds the invalidations of that write delivered.
+//! Mailboxes keep order only between two executors, but a write's effect can reach a client through a third executor,
+//! or through the writer's next request. So invalidations bypass the mailboxes. The sender puts them here before it
+//! sends any message or reply, and the receiver drains its inbox before it handles any message or request. A write's
+//! invalidations are therefore delivered before any of its other consequences.
 //!
 //! The lock is taken only while there are invalidations, and is held for a push or a swap.
 

@@ -1,11 +1,11 @@
-//! What one core has to tell the clients of another in one tick.
+//! The invalidation messages that one shard has for another shard's clients in one tick.
 //!
 //! Invariants
-//! - messages are in the order in which they were added
-//! - once they are too many, each client is in the list at most once more, with [`Value::Anything`]: that covers every key, so nothing
-//!   is lost but precision, and what waits is bounded by the number of clients
+//! - Messages stay in insertion order.
+//! - After an overflow, each client gets at most one more message per reason, with [`Value::Anything`]. That covers
+//!   every key, so only precision is lost, and the list is bounded by the number of clients.
 //!
-//! A text that goes to several clients of a core is kept once.
+//! A text that goes to several clients of a shard is stored once.
 
 use std::ops::Range;
 
@@ -16,16 +16,16 @@ use crate::base::memory::{self, Uncounted};
 use crate::resp::{Out, Proto, Writer};
 use crate::runtime::SocketId;
 
-/// Bytes of messages that may wait for one core.
+/// The limit on bytes of pending messages for one shard.
 pub const MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 
-/// A text to be told to any number of clients, already in the form of the protocol, which is the same in RESP2 and RESP3.
+/// An encoded invalidation payload for any number of clients. Its encoding is the same in RESP2 and RESP3.
 #[derive(Debug)]
 pub struct Text {
     bytes: Vec<u8>,
-    /// Tells it from other texts of this core.
+    /// Distinguishes this text from the shard's other texts.
     serial: u64,
-    /// It names keys that were evicted.
+    /// The text names evicted keys.
     pub evicted: bool,
 }
 
@@ -39,25 +39,25 @@ impl Text {
     }
 }
 
-/// Why a client is told something.
+/// Why a client gets an invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reason {
-    /// It has read the key.
+    /// The client has read the key.
     Read,
-    /// It has read the key, and changed it itself.
+    /// The client has read the key and changed it itself.
     Own,
-    /// It listens to all keys with a prefix.
+    /// The client tracks a prefix of the key (BCAST).
     Broadcast,
-    /// This client redirects its messages to it.
+    /// The given client redirects its invalidations to the receiver.
     Redirected(Tracker),
 }
 
-/// Where an invalidation goes among the replies that its client still waits for.
+/// Where an invalidation goes among the client's pending replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// Before all of them.
     First,
-    /// Right after the reply with this sequence number; first, if that reply is out.
+    /// Right after the reply with this sequence number, or first if that reply has already been sent.
     After(u32),
     /// After all of them.
     Last,
@@ -69,7 +69,7 @@ pub struct Notice {
     pub socket: SocketId,
     pub reason: Reason,
     pub place: Place,
-    /// Where its text is; `None` for [`Value::Anything`]. The texts of a list stay below [`MESSAGE_BYTES`].
+    /// The range of its text; `None` for [`Value::Anything`]. A list's texts stay below [`MESSAGE_BYTES`].
     text: Option<Range<u32>>,
     evicted: bool,
 }
@@ -80,12 +80,12 @@ impl Notice {
     }
 }
 
-/// What has changed.
+/// The keys that an invalidation covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
-    /// An array of keys, or a null, as it is sent.
+    /// An encoded array of keys, or a null.
     Text(&'a [u8]),
-    /// The same of keys some of which were evicted.
+    /// An encoded array of keys, some of which were evicted.
     Evicted(&'a [u8]),
     /// Any key.
     Anything,
@@ -95,11 +95,11 @@ pub enum Value<'a> {
 pub struct Messages {
     bytes: Vec<u8>,
     list: Vec<Notice>,
-    /// The text added last, and where it is.
+    /// The serial number and range of the text added last.
     last: Option<(u64, Range<u32>)>,
-    /// Too many have come; those who were told so.
+    /// Set after an overflow: the clients that already have a [`Value::Anything`] message.
     crowded: Option<HashSet<(SocketId, Reason)>>,
-    /// The memory that names evicted keys.
+    /// The memory used for the names of evicted keys.
     uncounted: Uncounted,
 }
 
@@ -112,7 +112,7 @@ impl Messages {
         self.list.len()
     }
 
-    /// The memory of the texts and the list.
+    /// Returns the memory used by the texts and the list.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.len() + self.list.len() * size_of::<Notice>()
     }
@@ -129,7 +129,8 @@ impl Messages {
         };
         self.last = Some((text.serial, range.clone()));
         self.list.push(Notice { socket, reason, place, text: Some(range), evicted: text.evicted });
-        // With evicted keys in them, the buffers grow for those, whoever is the last to come.
+        // Once the buffers hold evicted keys, all their growth is attributed to eviction, whichever message triggers
+        // it.
         if text.evicted || !self.uncounted.is_empty() {
             self.uncounted.add_since(before);
         }
@@ -145,14 +146,14 @@ impl Messages {
     }
 
     fn add_anything(&mut self, socket: SocketId, reason: Reason) {
-        // A client's own change is as good a reason as another's when any key may be meant.
+        // An invalidation of all keys need not distinguish a client's own changes.
         let reason = if reason == Reason::Own { Reason::Read } else { reason };
         if self.crowded.get_or_insert_default().insert((socket, reason)) {
             self.list.push(Notice { socket, reason, place: Place::Last, text: None, evicted: false });
         }
     }
 
-    /// One message that covers every key for each client of these batches.
+    /// Returns a list with one all-keys invalidation for each client in `batches`.
     pub(super) fn covering(batches: &[Messages]) -> Messages {
         let mut summary = Messages::default();
         for notice in batches.iter().flat_map(|batch| &batch.list) {
@@ -165,7 +166,7 @@ impl Messages {
         self.range(0..self.list.len())
     }
 
-    /// Those with these numbers, of which there may be fewer.
+    /// Iterates over the messages with these indices, ignoring any past the end.
     pub fn range(&self, numbers: Range<usize>) -> impl Iterator<Item = (&Notice, Value<'_>)> {
         let end = numbers.end.min(self.list.len());
         let list = &self.list[numbers.start.min(end)..end];
@@ -177,14 +178,14 @@ impl Messages {
         list.iter().map(move |notice| (notice, value(notice)))
     }
 
-    /// Takes the messages to one client from number `from` on out of the list, in their order.
+    /// Removes and returns one client's messages from index `from` on, in order.
     pub fn take_of(&mut self, socket: SocketId, from: usize) -> Option<Messages> {
         let Messages { bytes, list, crowded, .. } = self;
         let mut mine = Messages::default();
         for mut notice in list.extract_if(from.min(list.len()).., |notice| notice.socket == socket) {
-            if let Some(told) = crowded {
-                // What changes from here on is to be told again.
-                told.remove(&(socket, notice.reason));
+            if let Some(notified) = crowded {
+                // Later changes must be reported to this client again.
+                notified.remove(&(socket, notice.reason));
             }
             notice.text = notice.text().map(|range| mine.keep_text(&bytes[range]));
             mine.list.push(notice);
@@ -193,14 +194,14 @@ impl Messages {
     }
 }
 
-/// Makes the texts of one core.
+/// Creates one shard's texts and numbers them.
 #[derive(Debug, Default)]
 pub struct Texts {
     serial: u64,
 }
 
 impl Texts {
-    /// An array of keys.
+    /// Encodes an array of keys.
     pub fn keys<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Text {
         let mut out = Out::default();
         let mut writer = Writer::new(&mut out, Proto::Resp2);
@@ -216,7 +217,7 @@ impl Texts {
         self.text(out.buf)
     }
 
-    /// What is in the form of the protocol already.
+    /// Wraps bytes that are already encoded.
     pub fn text(&mut self, bytes: Vec<u8>) -> Text {
         self.serial += 1;
         Text { bytes, serial: self.serial, evicted: false }
@@ -271,7 +272,7 @@ mod tests {
         let expected = [(0, Reason::Read, None), (1, Reason::Read, None), (2, Reason::Redirected(origin), None)];
         assert_eq!(listed(&messages), expected);
         assert!(messages.bytes.capacity() < MESSAGE_BYTES);
-        // Who has been told is told again of what changes from then on.
+        // A client whose message was taken is notified again of later changes.
         let change = texts.keys(std::iter::once(&b"k"[..]));
         let mine = messages.take_of(socket(0), 0).expect("one");
         assert_eq!(listed(&mine), expected[..1]);

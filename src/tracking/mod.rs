@@ -1,17 +1,18 @@
-//! Client-side caching: which clients of which cores are to be told that a key has changed.
+//! Client-side caching (CLIENT TRACKING): which clients must be notified when a key changes.
 //!
-//! Guarantees
-//! - each core keeps this for the keys that it owns: what was read by whom ([`Table`]), and who wants to know of all keys with a
-//!   prefix ([`Prefixes`], the same on every core)
-//! - a key that changes after a tracked read is reported to the reader, and never before the reply to that read: each
-//!   [`Reader`] has the sequence number of that reply
-//! - invalidations cross shards through an [`Inbox`], so they arrive before anything else that the change causes
-//! - memory is bounded: the table by `tracking-table-max-keys`, with one reader a socket and key; what waits to be sent by
-//!   [`MESSAGE_BYTES`] and [`INBOX_BYTES`], beyond which a client is told that anything may have changed
+//! Invariants
+//! - Each shard tracks the keys that it owns: their readers ([`Table`]), and the broadcast prefixes ([`Prefixes`],
+//!   registered on every shard).
+//! - A key that changes after a tracked read is reported to the reader, and never before the reply to that read: each
+//!   [`Reader`] has the sequence number of that reply.
+//! - Invalidations cross shards through an [`Inbox`], so they arrive before anything else that the change causes.
+//! - Memory is bounded. The table is limited by `tracking-table-max-keys`, with one reader per socket and key. Pending
+//!   messages are limited by [`MESSAGE_BYTES`] and [`INBOX_BYTES`], beyond which a client gets an invalidation of all
+//!   keys.
 //!
-//! Databases are not told apart, as in Redis: a message names keys only.
+//! As in Redis, databases are not distinguished: a message names only keys.
 //!
-//! Knows keys and sockets; never connections, commands or messages between cores.
+//! Knows keys and sockets, but nothing about connections, commands or messages between shards.
 
 mod inbox;
 mod messages;
@@ -29,7 +30,7 @@ pub use table::{Part, Reader, Readers, Table};
 
 use crate::runtime::{ExecutorId, SocketId};
 
-/// A client, wherever it is.
+/// Identifies a tracking client on any shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Tracker {
     pub core: ExecutorId,

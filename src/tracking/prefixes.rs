@@ -1,13 +1,13 @@
-//! Broadcasting: who wants to know of every change to a key with a prefix, and what has changed since that was last told.
+//! Broadcast tracking (BCAST): the clients registered for each key prefix, and the changed keys not yet reported.
 //!
-//! Every core has all registrations; the changes are those of its own keys. They are told once a tick, one message for each prefix
-//! with the keys in their order, as Redis tells them once a turn of its event loop.
+//! Every shard has all registrations, but only the changes to its own keys. Changes are reported once per tick, as one
+//! message per prefix with sorted keys, just as Redis reports them once per event loop iteration.
 //!
 //! Invariants
-//! - a prefix is here as long as anybody wants it; `lengths` counts the prefixes of each length
-//! - `changed` names exactly the prefixes that have keys to tell
+//! - A prefix exists as long as it has a listener. `lengths` counts the prefixes of each length.
+//! - `changed` holds exactly the prefixes that have keys to report.
 //!
-//! The keys collected are never more than the commands of one tick have changed.
+//! The collected keys are bounded by the changes of one tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,20 +16,20 @@ use hashbrown::HashMap;
 use super::{Text, Texts, Tracker};
 use crate::base::memory::{self, Uncounted};
 
-/// Who is told about the keys of a prefix.
+/// A client registered for a prefix.
 #[derive(Clone, Copy, Debug)]
 struct Listener {
     tracker: Tracker,
-    /// What it changed itself is left out.
+    /// The client's own changes are omitted.
     noloop: bool,
 }
 
 #[derive(Debug, Default)]
 struct Prefix {
     listeners: Vec<Listener>,
-    /// Changed keys, and who changed each last; nobody in particular where it expired or was evicted.
+    /// The changed keys, each with the client that changed it last; `None` if it expired or was evicted.
     keys: BTreeMap<Box<[u8]>, Option<Tracker>>,
-    /// The memory of those keys that were evicted.
+    /// The memory used for the names of evicted keys.
     uncounted: Uncounted,
 }
 
@@ -61,7 +61,7 @@ impl Prefixes {
         }
     }
 
-    /// Takes a registration back. What waits to be told of a prefix that nobody else wants is dropped.
+    /// Removes a registration. The pending keys of a prefix without other listeners are dropped.
     pub fn remove(&mut self, prefix: &[u8], tracker: Tracker) {
         let Some(known) = self.prefixes.get_mut(prefix) else { return };
         known.listeners.retain(|listener| listener.tracker != tracker);
@@ -78,7 +78,7 @@ impl Prefixes {
         }
     }
 
-    /// Notes that a key has changed, and by whom, or that it was evicted.
+    /// Records that a key was changed by `author`, or was evicted.
     pub fn note(&mut self, key: &[u8], author: Option<Tracker>, evicted: bool) {
         for (&length, _) in self.lengths.range(..=key.len()) {
             let Some(prefix) = self.prefixes.get_mut(&key[..length]) else { continue };
@@ -93,33 +93,33 @@ impl Prefixes {
         }
     }
 
-    /// Whether there is anything to tell.
+    /// Whether there is nothing to report.
     pub fn is_quiet(&self) -> bool {
         self.changed.is_empty()
     }
 
-    /// Hands out what is to be told, prefix by prefix in their order: to whom, and which keys.
-    pub fn tell(&mut self, texts: &mut Texts, mut tell: impl FnMut(Tracker, &Text)) {
+    /// Drains the changes in prefix order, calling `notify` with each listener and its keys.
+    pub fn tell(&mut self, texts: &mut Texts, mut notify: impl FnMut(Tracker, &Text)) {
         for prefix in std::mem::take(&mut self.changed) {
             let Some(Prefix { listeners, keys, uncounted }) = self.prefixes.get_mut(&prefix) else { continue };
             let uncounted = std::mem::take(uncounted);
             let keys = std::mem::take(keys);
             let evicted = !uncounted.is_empty();
-            // For the texts, and what they are made of.
+            // Covers the texts and the buffers used to build them.
             let _ahead = evicted.then(|| Uncounted::ahead(6 * keys.keys().map(|key| key.len()).sum::<usize>()));
             let mut all = texts.keys(keys.keys().map(|key| &**key));
             all.evicted = evicted;
             for Listener { tracker, noloop } in listeners {
                 let is_own = |author: &Option<Tracker>| *noloop && *author == Some(*tracker);
                 if !keys.values().any(is_own) {
-                    tell(*tracker, &all);
+                    notify(*tracker, &all);
                     continue;
                 }
                 let mut others = keys.iter().filter(|(_, author)| !is_own(author)).map(|(key, _)| &**key).peekable();
                 if others.peek().is_some() {
                     let mut text = texts.keys(others);
                     text.evicted = evicted;
-                    tell(*tracker, &text);
+                    notify(*tracker, &text);
                 }
             }
         }
@@ -141,7 +141,7 @@ mod tests {
         let mut texts = Texts::default();
         prefixes.tell(&mut texts, |tracker, text| {
             let words: Vec<&[u8]> = text.bytes().split(|byte| *byte == b'\n').collect();
-            // Behind the count, a length and a key in turn, each with the rest of its line end.
+            // After the count, lengths and keys alternate, each with the rest of its line end.
             let keys = words[1..].chunks_exact(2).map(|pair| String::from_utf8_lossy(pair[1].trim_ascii_end()).into());
             told.push((tracker.socket.index, keys.collect()));
         });
@@ -172,7 +172,8 @@ mod tests {
     }
 
     proptest! {
-        /// Against the plain definition: every client hears, per prefix, of the keys that begin with it and that others changed last.
+        /// Compares with the definition: for each prefix, a client gets the matching keys, except with NOLOOP those
+        /// that it changed last.
         #[test]
         fn as_said(
             wants in prop::collection::btree_map(("[ab]{0,3}", 0u32..4), any::<bool>(), 0..12),

@@ -37,7 +37,7 @@ impl Routes {
         self.by_client.read().unwrap_or_else(PoisonError::into_inner).get(&client).copied()
     }
 
-    /// Sets or removes a client's route. Only the client's own shard does so.
+    /// Sets or removes a client's route. Only the client's own shard calls this.
     pub fn set(&self, client: Tracker, route: Option<Route>) {
         if route.is_none() && !self.has_any.load(Ordering::Acquire) {
             return;
@@ -67,7 +67,7 @@ impl RouteCache {
         if !routes.has_any.load(Ordering::Acquire) {
             return None;
         }
-        // Read before the look-up, so that no result is kept under a version that is newer than it.
+        // Read the version before the look-up, so that no result is cached under a version newer than itself.
         let version = routes.version.load(Ordering::Acquire);
         if version != self.version || self.by_client.len() >= CACHED_CLIENTS {
             *self = RouteCache { version, by_client: HashMap::new() };

@@ -1,42 +1,42 @@
-//! How one client tracks.
+//! The tracking options of one client.
 
 use std::collections::BTreeSet;
 
 use super::{Reason, Route, Tracker};
 
-/// What a client is told about.
+/// Which keys a client tracks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// The keys it has read.
+    /// The keys that it has read.
     #[default]
     Reads,
-    /// The keys it has read with the command behind CLIENT CACHING YES.
+    /// The keys read by the command after CLIENT CACHING YES.
     OptIn,
-    /// The keys it has read, except with the command behind CLIENT CACHING NO.
+    /// The keys that it has read, except by the command after CLIENT CACHING NO.
     OptOut,
     /// All keys with one of its prefixes.
     Broadcast,
 }
 
-/// Where the messages go instead.
+/// The client that receives the invalidations instead (REDIRECT).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Redirect {
-    /// The client's number.
+    /// The target's client ID.
     pub id: u64,
-    /// `None` once it was found to be gone.
+    /// `None` once the target is known to have disconnected.
     pub target: Option<Tracker>,
 }
 
-/// The tracking of a client that has it switched on.
+/// The options of a client that has tracking on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub mode: Mode,
-    /// What the client changes itself is not told to it.
+    /// The client is not notified of its own changes.
     pub noloop: bool,
-    /// CLIENT CACHING was given: the next command, or the next transaction, is an exception. It outlives a change of mode.
+    /// CLIENT CACHING applies to the next command or transaction. The flag survives a change of mode.
     pub caching: bool,
     pub redirect: Option<Redirect>,
-    /// Of [`Mode::Broadcast`]; the empty one stands for all keys.
+    /// The prefixes for [`Mode::Broadcast`]. The empty prefix matches all keys.
     pub prefixes: BTreeSet<Vec<u8>>,
 }
 
@@ -69,7 +69,7 @@ impl Settings {
         Some(Route { target, interest: self.interest() })
     }
 
-    /// Whether a command that reads now is to be remembered.
+    /// Whether the reads of the current command must be tracked.
     pub fn remembers(&self) -> bool {
         match self.mode {
             Mode::Reads => true,

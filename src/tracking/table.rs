@@ -1,11 +1,11 @@
-//! Which clients have read which of this core's keys since they last changed.
+//! The tracking table: which clients have read each of this shard's keys since it last changed.
 //!
 //! Invariants
-//! - every key in the table has a reader
-//! - of one place among a core's sockets only the youngest client is kept for a key, so those that left do not pile up
-//! - a slot has a part exactly while it has a key
+//! - Every key in the table has a reader.
+//! - A key keeps only the newest client per socket index of a shard, so disconnected clients do not accumulate.
+//! - A slot has a part exactly while it has a key.
 //!
-//! Each slot has a hash table of its own, which changes its core by pointer.
+//! Each slot has its own hash table, which moves between shards without copying.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -17,9 +17,9 @@ use super::Tracker;
 use crate::runtime::{ExecutorId, SocketId};
 use crate::slots::{SLOTS, slot_of};
 
-/// Up to so many readers are searched one by one.
+/// Up to this many readers are kept in a vector and searched linearly.
 const FEW: usize = 8;
-/// Slots whose keys are counted together.
+/// The number of slots whose keys are counted together.
 const GROUP_SLOTS: u16 = 128;
 
 /// A client's latest read of a key.
@@ -40,7 +40,7 @@ impl Reader {
         Tracker { core: self.core as ExecutorId, socket: self.socket }
     }
 
-    /// The same for all clients that have had this place among the sockets of a core.
+    /// Returns the shard and socket index, which successive clients share.
     fn seat(self) -> (u32, u32) {
         (self.core, self.socket.index)
     }
@@ -50,7 +50,7 @@ impl Reader {
 #[derive(Clone, Debug)]
 pub enum Readers {
     Few(Vec<Reader>),
-    /// By core and place among its sockets: the generation of the socket, and the sequence number.
+    /// Maps shard and socket index to the socket's generation and the sequence number.
     Many(HashMap<(u32, u32), (u32, u32)>),
 }
 
@@ -72,7 +72,7 @@ impl Readers {
         self.len() == 0
     }
 
-    /// Adds a client, in place of an earlier one on the same socket. Whether there is one more now.
+    /// Adds a reader, replacing an earlier one with the same socket index. Returns whether the count grew.
     pub fn add(&mut self, reader: Reader) -> bool {
         let entry = |reader: &Reader| (reader.seat(), (reader.socket.generation, reader.sequence));
         match self {
@@ -113,12 +113,12 @@ struct Entry {
     readers: Readers,
 }
 
-/// The keys of one slot. It has its own hasher, as it may go to another core.
+/// The tracked keys of one slot. It has its own hasher, because it may move to another shard.
 #[derive(Debug, Default)]
 pub struct Part {
     entries: HashTable<Entry>,
     hasher: DefaultHashBuilder,
-    /// Readers of all its keys together.
+    /// The total number of readers over all its keys.
     items: usize,
 }
 
@@ -133,7 +133,8 @@ pub struct Table {
 struct Counts {
     keys: usize,
     items: usize,
-    /// The keys in each group of [`GROUP_SLOTS`], by which one is drawn without a walk over all slots.
+    /// The number of keys in each group of [`GROUP_SLOTS`] slots, so that a random key is found without visiting all
+    /// slots.
     keys_by_group: [usize; (SLOTS / GROUP_SLOTS) as usize],
 }
 
@@ -166,7 +167,7 @@ impl Table {
         self.counts.keys
     }
 
-    /// Readers of all keys together.
+    /// Returns the total number of readers over all keys.
     pub fn items(&self) -> usize {
         self.counts.items
     }
@@ -175,7 +176,7 @@ impl Table {
         *self = Table::default();
     }
 
-    /// Notes that a client has read a key.
+    /// Records that a client has read a key.
     pub fn remember(&mut self, key: &[u8], reader: Reader) {
         let slot = slot_of(key);
         let Part { entries, hasher, items } = self.parts.entry(slot).or_default();
@@ -197,27 +198,28 @@ impl Table {
         entries.find(hasher.hash_one(key), |entry| *entry.key == *key).map(|entry| &entry.readers)
     }
 
-    /// Forgets a key; who had read it.
+    /// Removes a key and returns its readers.
     pub fn take(&mut self, key: &[u8]) -> Option<Readers> {
         let find = |part: &Part| part.entries.find_bucket_index(part.hasher.hash_one(key), |entry| *entry.key == *key);
         self.remove(slot_of(key), find).map(|entry| entry.readers)
     }
 
-    /// Forgets the key that `dice` falls on, any number; it and who had read it. A slot has a chance by the number of its keys.
-    pub fn take_any(&mut self, dice: u64) -> Option<(Box<[u8]>, Readers)> {
-        let mut rank = (dice as usize).checked_rem(self.keys())?;
+    /// Removes the key selected by the number `random`, and returns it with its readers. Slots are weighted by their
+    /// key count.
+    pub fn take_any(&mut self, random: u64) -> Option<(Box<[u8]>, Readers)> {
+        let mut rank = (random as usize).checked_rem(self.keys())?;
         let mut is_within = |keys: usize| rank.checked_sub(keys).map(|rest| rank = rest).is_none();
         let group = self.counts.keys_by_group.iter().position(|keys| is_within(*keys))? as u16;
         let (&slot, _) = self.parts.range(group * GROUP_SLOTS..).find(|(_, part)| is_within(part.entries.len()))?;
-        let dice = dice as usize / self.keys();
+        let random = random as usize / self.keys();
         let draw = |Part { entries, .. }: &Part| {
-            let start = dice % entries.num_buckets();
+            let start = random % entries.num_buckets();
             (start..entries.num_buckets()).chain(0..start).find(|bucket| entries.get_bucket(*bucket).is_some())
         };
         self.remove(slot, draw).map(|Entry { key, readers }| (key, readers))
     }
 
-    /// Takes out the keys in these slots, for another core's table.
+    /// Removes and returns the keys in `slots`, for another shard's table.
     pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(u16, Part)> {
         let used: Vec<u16> = self.parts.range(slots.clone()).map(|(slot, _)| *slot).collect();
         let parts: Vec<_> = used.iter().filter_map(|slot| self.parts.remove_entry(slot)).collect();
@@ -225,15 +227,15 @@ impl Table {
         parts
     }
 
-    /// Takes in slots of which this table has no key.
+    /// Inserts the parts of slots in which this table has no key.
     pub fn take_in(&mut self, parts: Vec<(u16, Part)>) {
         for (slot, part) in parts {
             self.counts.add(slot, part.entries.len(), part.items);
-            assert!(self.parts.insert(slot, part).is_none(), "slot {slot} is tracked on two cores");
+            assert!(self.parts.insert(slot, part).is_none(), "slot {slot} is tracked on two shards");
         }
     }
 
-    /// Removes the entry in the bucket that `choose` names. A part that has shrunk much gives its memory back.
+    /// Removes the entry in the bucket that `choose` returns. A part that has become sparse is shrunk.
     fn remove(&mut self, slot: u16, choose: impl FnOnce(&Part) -> Option<usize>) -> Option<Entry> {
         let part = self.parts.get_mut(&slot)?;
         let bucket = choose(part)?;

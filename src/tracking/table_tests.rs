@@ -64,7 +64,7 @@ enum Step {
     Remember(u8, Reader),
     Take(u8),
     TakeAny(u64),
-    /// The slots from this one on go to another table and come back.
+    /// Moves the slots from this one on to another table and back.
     Move(u16),
     Clear,
 }
