@@ -1,4 +1,4 @@
-//! What shards ask of this executor, carried out.
+//! Dispatches the `Control` requests that shards send to the control executor.
 
 use super::Replication;
 use super::primary::io::Waiting;
@@ -9,7 +9,7 @@ use crate::shard::control::{Control, Durability};
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
-/// A function of this executor that waits for others to be done.
+/// A continuation that the control executor runs when an asynchronous step completes.
 pub type Then = Box<dyn FnOnce(&mut Replication, &mut ShardIo)>;
 
 impl Replication {
@@ -50,7 +50,7 @@ impl Replication {
             }
             Control::WaitOver(wait) => self.wait_over(io, wait),
             Control::CountAcknowledged { target, answer } => {
-                // None have to: it is told at once how many have.
+                // Waiting for zero replicas returns the current count at once.
                 self.wait_for(io, Some(0), Durability::Memory, target, 0, Waiting::Count(answer));
             }
             Control::FailOver { request, answer } => {

@@ -1,9 +1,9 @@
-//! The replication executor: the core beside the shards that owns what is one stream for the whole node.
+//! The control executor: the thread beside the shards that owns node-wide state such as the replication stream.
 //!
-//! It merges the write logs of all cores, keeps the backlog, and has the links to replicas, to a primary and to the cluster. It also receives the signals that
-//! end the process, so that no shard has to look for them.
+//! It merges the write logs of all shards, keeps the backlog, and owns the links to replicas, to a primary and to the
+//! cluster. It also receives the termination signals, so that no shard has to poll for them.
 //!
-//! Knows shards by their messages only.
+//! Knows shards only by their messages.
 
 pub mod cluster;
 mod control;
@@ -42,10 +42,10 @@ use replica::late_reads::LateReads;
 use shutdown::Ending;
 use status::Figures;
 
-/// What this executor does behind a barrier, given the number of the first batch behind it.
+/// A continuation that runs after a barrier. It receives the number of the first batch after the barrier.
 type AfterBarrier = Box<dyn FnOnce(&mut Replication, &mut ShardIo, u64)>;
 
-/// A change of role that waits for its turn, and who asks for it.
+/// A queued role change: the primary to follow, and the requester's answer.
 type RoleChange = (Option<PrimaryAddress>, Answer<Option<bool>>);
 
 /// Token of the signal descriptor.
@@ -55,35 +55,35 @@ pub struct Replication {
     pub shared: Arc<Shared>,
     pub config: Arc<Config>,
     pub commands: Arc<Commands>,
-    /// What waits for the change of role that is under way; `None` if there is none.
+    /// Role changes queued after the one in progress; `None` if none is in progress.
     changes: Option<VecDeque<RoleChange>>,
-    /// Barriers that were asked for.
+    /// Barriers that have not started yet.
     barriers: VecDeque<(BarrierWork, AfterBarrier)>,
-    /// What follows the one that the cores are at.
+    /// The continuation of the barrier in progress.
     after_barrier: Option<AfterBarrier>,
     pub primary: PrimarySide,
     figures: Figures,
     pub replica: ReplicaSide,
     late_reads: LateReads,
-    /// Whom to follow as soon as the node's own stream has ended.
+    /// The primary to follow once the node's own stream has ended.
     next_target: Option<PrimaryAddress>,
-    /// The node ends as soon as its replicas have everything.
+    /// The shutdown in progress, which waits for the replicas to catch up.
     ending: Option<Ending>,
-    /// How many there were.
+    /// The number of shutdowns started so far.
     endings: u64,
     pub files: Files,
     cluster: Option<Box<ClusterSide>>,
     migrations: cluster::Migrations,
     signals: Signals,
-    /// There are signals to be read.
+    /// The signal descriptor is readable.
     signalled: bool,
     stop: bool,
 }
 
-/// How often the replication executor looks at what depends on time.
+/// The interval of the control executor's periodic work.
 const TEND_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts the background task of the replication executor, once that has its place.
+/// Starts the control executor's periodic task. Call it once the executor is set up.
 pub fn start(core: &Rc<Core<Replication>>) {
     core.tasks.spawn(tend(core.clone()));
 }
@@ -159,7 +159,7 @@ impl Replication {
         let restores = found.has_data();
         replication.begin_with(io, found);
         if let Some(target) = replication.config.replicaof.clone().filter(|_| !restores) {
-            // The shards begin in that role, too.
+            // The shards start in that role too.
             replication.change_role(io, Some(target), 0);
         }
         if !restores {
@@ -168,7 +168,7 @@ impl Replication {
         replication
     }
 
-    /// Takes over a changed configuration.
+    /// Applies a changed configuration.
     pub fn set_config(&mut self, io: &mut ShardIo, config: Arc<Config>) {
         self.primary.set_config(&config);
         if let Some(cluster) = &mut self.cluster {
@@ -179,15 +179,15 @@ impl Replication {
         self.configure_files(io);
     }
 
-    /// CLIENT KILL: closes the links with these client IDs; how many there were.
+    /// CLIENT KILL: closes the links with these client IDs and returns their number.
     pub fn kill(&mut self, io: &mut ShardIo, clients: &[u64]) -> usize {
         self.kill_replicas(io, clients) + usize::from(self.kill_primary(io, clients))
     }
 
-    // Barriers over all cores
+    // Barriers across all shards
 
-    /// Lets every shard do something at one moment, and then this executor, which is given the number of the first batch behind it. Several
-    /// happen in the order in which they were asked for.
+    /// Runs `work` on all shards at one logical moment, then calls `after` with the number of the first batch after it.
+    /// Barriers run in request order.
     pub fn barrier(&mut self, io: &mut ShardIo, work: BarrierWork, after: AfterBarrier) {
         self.barriers.push_back((work, after));
         self.next_barrier(io);
@@ -209,9 +209,9 @@ impl Replication {
         self.next_barrier(io);
     }
 
-    // Changes of role
+    // Role changes
 
-    /// Begins a change of role as soon as no other is under way.
+    /// Starts a role change, or queues it if another is in progress.
     fn begin_change(&mut self, io: &mut ShardIo, target: Option<PrimaryAddress>, answer: Answer<Option<bool>>) {
         if let Some(waiting) = &mut self.changes {
             return waiting.push_back((target, answer));
@@ -224,24 +224,24 @@ impl Replication {
         self.close_link(io, Box::new(|replication, io| answer.send(io, Some(replication.has_backlog()))));
     }
 
-    /// The change of role is done.
+    /// Ends the current role change and starts any queued ones.
     fn end_change(&mut self, io: &mut ShardIo) {
         for (target, answer) in self.changes.take().into_iter().flatten() {
             self.begin_change(io, target, answer);
         }
     }
 
-    /// Whom the node follows.
+    /// Returns the primary that the node follows or is about to follow.
     pub fn target(&self) -> Option<&PrimaryAddress> {
         self.replica.target().or(self.next_target.as_ref())
     }
 
-    /// Whether there is a backlog for replicas to go on from.
+    /// Whether there is a backlog from which replicas can resume.
     fn has_backlog(&self) -> bool {
         self.primary.machine.stream().backlog().is_some()
     }
 
-    /// All cores have taken another role; `number` is that of the first batch behind it.
+    /// Takes the role that all shards have switched to. `number` is the first batch after the switch.
     pub fn change_role(&mut self, io: &mut ShardIo, target: Option<PrimaryAddress>, number: u64) {
         match target {
             Some(target) => {
@@ -255,7 +255,7 @@ impl Replication {
         }
     }
 
-    /// The stream of the node's own writes has ended.
+    /// Starts following the pending primary, once the stream of the node's own writes has ended.
     fn follow_next(&mut self, io: &mut ShardIo) {
         if let Some(target) = self.next_target.take() {
             self.follow(io, target);
@@ -266,7 +266,7 @@ impl Replication {
         (0..io.shards()).for_each(|shard| io.post(shard, Message::order(order())));
     }
 
-    /// The present moment has come ten times a second.
+    /// Runs the periodic work, ten times per second.
     pub fn tend(&mut self, io: &mut ShardIo) {
         let counters = self.raw_status().counters;
         self.figures.sample(clock::unix_us(), &counters);
@@ -280,9 +280,10 @@ impl Replication {
         self.flush_primary(io);
     }
 
-    /// Everything of this tick has been handled.
+    /// Finishes a tick after all its events and messages have been handled.
     pub fn end_tick(&mut self, io: &mut ShardIo) {
-        // Behind the messages: what clients were told is written before a signal comes is in them, and replicas are to have it.
+        // Handle signals after the messages, which carry the writes acknowledged before the signal. Replicas must get
+        // those.
         if mem::take(&mut self.signalled) {
             self.obey_signals(io);
         }
@@ -363,7 +364,7 @@ impl Replication {
             | Message::Notice(_)
             | Message::Question(_)
             | Message::Order(_)
-            | Message::Answer { .. } => error!("The replication executor got a message that is for shards."),
+            | Message::Answer { .. } => error!("The control executor received a message meant for a shard."),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The orderly end: writers wait, replicas get what they miss, files what is to survive, then the process ends. As Redis does since 7.0.
+//! Graceful shutdown, as in Redis 7.0 and later: pause writers, let replicas catch up, write the files, then exit.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -15,33 +15,33 @@ use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Hold, Message, ShardIo};
 
-/// A shutdown that waits, for replicas or for files.
+/// A shutdown that is waiting for replicas or for files.
 pub struct Ending {
-    /// Tells it from one before it that was called off.
+    /// Distinguishes this shutdown from an earlier, aborted one.
     number: u64,
     how: Shutdown,
-    /// The next snapshot that is on disk is the last.
+    /// The next completed snapshot is the final one.
     pub(super) saves: bool,
     wait: Option<u64>,
-    /// Once writers are stopped: all their batches are below this number.
+    /// Set once writers are stopped: all their batches are below this number.
     stopped_at: Option<u64>,
-    /// The stream of this node's primary is held, or the files would never have all of it.
+    /// The stream from this node's primary is paused, or the files could never catch up.
     holds_stream: bool,
-    /// When it no longer waits for replicas.
+    /// The deadline for waiting for replicas.
     deadline: Instant,
-    /// The clients that have asked for it: whether it takes place.
+    /// The clients that requested the shutdown. They are answered only if it is aborted.
     answers: Vec<Answer<bool>>,
 }
 
 impl Replication {
-    /// Ends the process as soon as all replicas have everything, or after `shutdown-timeout`, and what is to be saved is. `answer` is told only if
-    /// nothing comes of it.
+    /// Shuts down once the replicas have caught up or `shutdown-timeout` has passed, and the files are written.
+    /// `answer` is sent only if the shutdown is aborted.
     pub fn shut_down(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
         if how.saves == Some(false) && self.shared.busy_scripts.load(Ordering::Relaxed) > 0 {
             return self.end_beside_script(io, how, answer);
         }
         if let Some(ending) = &mut self.ending {
-            // It is under way; who asks for it as well hears of the same end.
+            // A shutdown is in progress, so this request joins it.
             ending.answers.extend(answer);
             let before = ending.how;
             ending.how = Shutdown {
@@ -68,7 +68,7 @@ impl Replication {
         }
     }
 
-    /// Goes on with a shutdown that waits for the node's slots to be handed over, if there is one.
+    /// Continues a shutdown that was waiting for the node's slots to be handed over, if any.
     pub(super) fn after_hand_over(&mut self, io: &mut ShardIo) {
         if self.ending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over)) {
             self.stop_writers(io);
@@ -85,11 +85,12 @@ impl Replication {
         if !waits && !self.saves_at_end(how) {
             return self.end_process(io);
         }
-        // Whether any of them lags shows only behind the cut: what clients were told is written may be on its way here, and they write on until then.
+        // Lag can be judged only after the barrier: acknowledged writes may still be in flight, and clients write until
+        // then.
         let after = move |replication: &mut Replication, io: &mut ShardIo, number| {
             let is_wanted = |of: &&mut Ending| of.number == ending;
             let Some(ending) = replication.ending.as_mut().filter(is_wanted) else {
-                return; // called off meanwhile
+                return; // aborted meanwhile
             };
             ending.stopped_at = Some(number);
             if !waits || ending.how.now {
@@ -127,7 +128,8 @@ impl Replication {
         ending
     }
 
-    /// SHUTDOWN NOSAVE while a script does not end. No barrier passes then, so nothing is waited for but the sync of what is in the log.
+    /// Handles SHUTDOWN NOSAVE during a busy script. No barrier can pass, so it waits only for the logged writes to be
+    /// synced.
     fn end_beside_script(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
         if !self.has_whole_log() || self.target().is_some() {
             return self.end_process(io);
@@ -143,7 +145,7 @@ impl Replication {
         how.saves.unwrap_or(!self.config.save.0.is_empty()) || self.has_log()
     }
 
-    /// Nobody writes any more, and replicas have what they get: the rest is for the files.
+    /// Writes the files, once writers are stopped and the wait for replicas is over.
     fn save_last(&mut self, io: &mut ShardIo) {
         let is_replica = self.target().is_some();
         let Some(ending) = &mut self.ending else { return };
@@ -152,7 +154,7 @@ impl Replication {
             ending.holds_stream = true;
             self.hold_stream(io, Box::new(|_, _| ()));
         }
-        // What replicas have must not go beyond what the files will tell.
+        // Replicas must not get ahead of the position that the files will record.
         let now_ms = self.primary.now_ms();
         self.primary.machine.end(now_ms);
         self.act(io);
@@ -165,13 +167,14 @@ impl Replication {
         }
     }
 
-    /// Whether the stream has all that was written before the writers were stopped. The news of that can overtake another core's last batch.
+    /// Whether the stream has every write made before writers were stopped. The barrier's confirmation can overtake
+    /// another shard's last batch.
     pub(super) fn has_last_writes(&self) -> bool {
         let stopped_at = self.ending.as_ref().and_then(|ending| ending.stopped_at);
         stopped_at.is_some_and(|number| self.primary.machine.stream().next_number() >= number)
     }
 
-    /// Continues the shutdown after its final snapshot has ended. Only a failure calls the shutdown off.
+    /// Continues the shutdown after its final snapshot has ended. Only a failure aborts the shutdown.
     pub(super) fn saved_last(&mut self, io: &mut ShardIo, result: &Result<(), Failure>) {
         let Some(ending) = &mut self.ending else { return };
         ending.saves = false;
@@ -182,7 +185,7 @@ impl Replication {
         }
     }
 
-    /// The first base of the append-only file cannot be written. Nothing, if the process is not to end.
+    /// Handles a failure to write the append-only file's first base. Does nothing unless the exit is waiting for it.
     pub(super) fn no_base_at_end(&mut self, io: &mut ShardIo) {
         if self.forget_end() {
             let is_forced = self.ending.as_ref().is_none_or(|ending| ending.how.force);
@@ -212,20 +215,20 @@ impl Replication {
         self.save_last(io);
     }
 
-    /// How long a shutdown that waits for replicas may still do so.
+    /// Returns how much longer a shutdown may wait for replicas.
     pub(super) fn shutdown_in(&self) -> Option<Duration> {
         self.ending.as_ref().map(|ending| ending.deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Ends it without any more waiting.
+    /// Exits without any further waiting.
     pub(super) fn end_process(&mut self, io: &mut ShardIo) {
         self.remove_unfinished(io);
-        // Before clients see the end: a successor may want the port of the cluster bus at once.
+        // Close listeners before clients see the exit: a successor may need the cluster bus port at once.
         io.keep_listeners(|_, _| false);
         io.post(0, Message::order(Order::ShutDown));
     }
 
-    /// SHUTDOWN ABORT. Whether there was a shutdown to be called off.
+    /// SHUTDOWN ABORT. Returns whether there was a shutdown to abort.
     pub fn abort_shutdown(&mut self, io: &mut ShardIo) -> bool {
         let Some(Ending { wait, answers, holds_stream, .. }) = self.ending.take() else { return false };
         self.forget_end();
@@ -240,7 +243,7 @@ impl Replication {
         if let Some(cluster) = &mut self.cluster {
             cluster.stay();
         }
-        // As a cut, for the one that holds them up may still be to come.
+        // Use a barrier, because the barrier that pauses writers may still be queued.
         self.barrier(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: false }, Box::new(|_, _, _| ()));
         answers.into_iter().for_each(|answer| answer.send(io, false));
         warn!("Shutdown manually aborted.");
@@ -248,7 +251,7 @@ impl Replication {
     }
 }
 
-/// The replicas that are waited for.
+/// Returns the replicas that a shutdown waits for.
 fn online(status: &Status) -> impl Iterator<Item = &ReplicaStatus> {
     status.replicas.iter().filter(|replica| replica.state == ReplicaState::Online)
 }

@@ -1,11 +1,13 @@
-//! What INFO, ROLE, CLIENT LIST and WAIT are told of replication. The fields are filled in where the state is: `describe_primary` in `primary/io.rs`,
-//! `describe_replica` in `replica/io.rs`. Counters are shown since CONFIG RESETSTAT, and as rates.
+//! The replication status for INFO, ROLE, CLIENT LIST and WAIT.
+//!
+//! `describe_primary` in `primary/io.rs` and `describe_replica` in `replica/io.rs` fill in the fields. This module
+//! makes the counters relative to CONFIG RESETSTAT and derives rates.
 
 use super::Replication;
 use crate::observe::replication::{Counters, Status};
 use crate::observe::stats::Rate;
 
-/// What is to be known of the past for that.
+/// The baseline and the rate samples of the replication counters.
 #[derive(Default)]
 pub struct Figures {
     /// The counters at the last reset.
@@ -15,7 +17,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Takes a sample, ten times a second.
+    /// Samples the rates. Called ten times per second.
     pub fn sample(&mut self, now_us: u64, counters: &Counters) {
         self.input.sample(now_us, counters.input_bytes);
         self.output.sample(now_us, counters.output_bytes);
@@ -25,7 +27,7 @@ impl Figures {
         self.zero = *counters;
     }
 
-    /// Turns counters that began with the process into those to be shown.
+    /// Converts lifetime counters into values since the last reset, and fills in the rates.
     pub fn show(&self, counters: &mut Counters) {
         let zero = &self.zero;
         for (counter, zero) in [
@@ -45,7 +47,7 @@ impl Figures {
 }
 
 impl Replication {
-    /// What INFO and others tell of replication.
+    /// Returns the replication status for INFO and other commands.
     pub fn status(&self) -> Status {
         let mut status = self.raw_status();
         if let Some(cluster) = &self.cluster {
@@ -57,7 +59,7 @@ impl Replication {
         status
     }
 
-    /// The same with counters since the process began.
+    /// Returns the status with lifetime counters and without the cluster's fields.
     pub(super) fn raw_status(&self) -> Status {
         let mut status = Status::default();
         self.describe_primary(&mut status);

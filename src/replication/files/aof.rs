@@ -1,4 +1,5 @@
-//! Drives the [`AofWriter`]: turns it on and off, feeds it the stream, and tells cores and replicas how much is on disk.
+//! Drives the [`AofWriter`]: turns it on and off, feeds it the stream, and reports to shards and replicas how much is
+//! on disk.
 
 use std::path::Path;
 
@@ -14,10 +15,10 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
 impl Replication {
-    /// `appendonly`, `dbfilename` or `dir` may have changed.
+    /// Applies changes of `appendonly`, `dbfilename` and `dir`.
     pub fn configure_files(&mut self, io: &mut ShardIo) {
         if self.files.restore.is_some() {
-            return; // it looks again at its end
+            return; // called again when the restore ends
         }
         let has_moved = self.files.folder != self.config.dir;
         if has_moved {
@@ -42,14 +43,14 @@ impl Replication {
         self.save_what_waits(io);
     }
 
-    /// Files are written in another folder from here on.
+    /// Moves persistence to the new `dir`.
     fn leave_folder(&mut self, io: &mut ShardIo) {
         if self.files.log.is_some() {
-            info!("The append-only file begins anew in {}", self.config.dir.display());
+            info!("Starting a new append-only file in {}", self.config.dir.display());
         }
         let whole_log = self.files.log.as_ref().filter(|log| log.is_whole);
         self.files.moving = whole_log.map(|log| log.synced_number).or(self.files.moving);
-        // What a client was promised is begun again in the new folder.
+        // A save or rewrite promised to a client restarts in the new folder.
         match self.files.saving.as_ref().map(|saving| saving.purpose) {
             Some(Purpose::Rdb) => self.files.save_waits = true,
             Some(Purpose::Base) => self.files.rewrite_waits = true,
@@ -67,7 +68,7 @@ impl Replication {
         if rewrites {
             self.files.abandon_base();
         }
-        // Before the snapshot for it ends, or another one would begin.
+        // End the writer before its snapshot, or another snapshot would start.
         if let Some(log) = self.files.log.take() {
             self.files.log_before = Some(log.end(self.primary.machine.stream()));
         }
@@ -83,22 +84,22 @@ impl Replication {
 
     pub(super) fn start_log(&mut self, io: &mut ShardIo) {
         if let Err(error) = self.files.lock(Path::new(&self.config.appenddirname)) {
-            return warn!("The append-only file cannot be begun: {error}");
+            return warn!("The append-only file cannot be started: {error}");
         }
         let offset = self.primary.machine.stream().offset();
         let signal = self.files.signal(io);
         let start = |signal| AofWriter::start(self.files.log_before.take(), signal, None, names(&self.config), offset);
         match signal.and_then(start) {
             Ok(log) => self.files.log = Some(log),
-            Err(error) => warn!("The append-only file cannot be begun: {error}"),
+            Err(error) => warn!("The append-only file cannot be started: {error}"),
         }
         self.tell_disk_trouble(io);
     }
 
-    /// The data are those of another node, or about to be: what the file has is nothing to go on from.
+    /// Suspends persistence because another node's data replaces the data set, so the file cannot be continued.
     pub(in crate::replication) fn data_replaced(&mut self, io: &mut ShardIo) {
         if self.files.saving.is_some() {
-            self.give_up_saving(io, "the data are replaced by those of the master");
+            self.give_up_saving(io, "the master's data set is replacing this node's");
         }
         if let Some(log) = &mut self.files.log {
             // If the synchronisation fails, the file is the only copy of the old data.
@@ -110,7 +111,7 @@ impl Replication {
         self.follow_log(io);
     }
 
-    /// Hands over to the file what is due.
+    /// Submits the due work to the AOF writer and releases anything that waits for it.
     pub fn pump_log(&mut self, io: &mut ShardIo) {
         let ends = self.files.when_saved.is_some();
         let closes = ends && self.has_last_writes();
@@ -133,7 +134,7 @@ impl Replication {
                 if closes && log.is_at_rest(stream) {
                     log.close();
                 }
-                // Without its first base it tells nothing; that of a replica which gets other data can wait.
+                // The file is useless without its first base, but a replica that awaits new data need not wait for one.
                 let is_whole = log.is_whole || awaits_data;
                 (is_whole || log.failed.is_some()) && log.is_at_rest(stream)
             }
@@ -155,14 +156,15 @@ impl Replication {
         }
     }
 
-    /// The file has more, or is another: the stream keeps what it needs, and replies go that have waited for it.
+    /// Reacts to progress or replacement of the file: updates what the stream must keep, and releases waiting replies.
     pub(super) fn follow_log(&mut self, io: &mut ShardIo) {
         let log = self.files.log.as_ref();
         self.primary.machine.saved_to(log.and_then(AofWriter::needs), log.is_some_and(|log| log.is_whole));
         self.release_replies(io);
     }
 
-    /// Tells cores which batches are on disk. Also on a replica, whose first write after a promotion has to wait like any other.
+    /// Reports to the shards which batches are on disk. Replicas do this too, because their first write after a
+    /// promotion must also wait.
     fn release_replies(&self, io: &mut ShardIo) {
         let synced = self.files.log.as_ref().filter(|log| log.is_whole).map(|log| log.synced_number);
         let below = synced.or(self.files.moving).filter(|_| self.config.syncs_always()).unwrap_or(u64::MAX);
@@ -171,7 +173,7 @@ impl Replication {
         }
     }
 
-    /// Threads with files have done something.
+    /// Handles completions from the file threads.
     pub fn on_files(&mut self, io: &mut ShardIo) {
         if let Some(signal) = &self.files.signal {
             signal.take();
@@ -216,14 +218,16 @@ impl Replication {
         self.pump_log(io);
     }
 
-    /// Writers wait while the disk is too far behind, and so does the stream of this node's primary.
+    /// Pauses writers, and the stream from this node's primary, while the disk lags too far.
     pub(super) fn hold_for_disk(&mut self, io: &mut ShardIo) {
         let is_late = self.files.log.as_ref().is_some_and(|log| log.is_late(self.primary.machine.stream()));
         self.files.is_late = is_late;
         let was_late = self.shared.sequencer.hold(is_late);
         if is_late && !was_late {
             self.files.figures.delayed_syncs += 1;
-            warn!("Asynchronous AOF fsync is taking too long (disk is busy?). Clients that write wait for it.");
+            warn!(
+                "Asynchronous AOF fsync is taking too long (disk is busy?). Writing clients are paused until it completes."
+            );
         } else if was_late && !is_late {
             self.order_all(io, || Order::LookAgain);
             self.catch_up(io);

@@ -1,7 +1,7 @@
-//! FLUSHALL: replaces `dump.rdb` with a snapshot without keys before the command is answered.
+//! FLUSHALL: replaces `dump.rdb` with an empty snapshot before the command is answered.
 //!
-//! The file needs no cut of the keyspace, so it waits neither for a rewrite or a full synchronisation nor for the locks
-//! of the MULTI block or script that called FLUSHALL.
+//! The file needs no cut of the keyspace, so it does not wait for a rewrite, a full sync, or the locks of the MULTI
+//! block or script that called FLUSHALL.
 
 use std::collections::VecDeque;
 use std::io;
@@ -39,12 +39,12 @@ fn write((destination, bytes): (Destination, Vec<u8>)) -> io::Result<u64> {
         file.write(&bytes)?;
         destination.install(file)
     });
-    // A snapshot that was given up may still be finishing, with the flushed keys.
+    // An abandoned snapshot that contains the flushed keys may still be finishing.
     installed.inspect_err(|_| destination.supersede_older())
 }
 
 impl Replication {
-    /// Gives up a snapshot that may have the flushed keys. With save points, answers when `dump.rdb` is empty.
+    /// Abandons any snapshot that may contain the flushed keys. With save points, answers once `dump.rdb` is empty.
     pub fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
         if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
             self.give_up_saving(io, "all databases were emptied");
@@ -96,7 +96,7 @@ impl Replication {
                 info!("DB saved on disk: {bytes} bytes");
                 Ok(())
             }
-            // No key can return, as in a read-only folder. A failure here must not refuse the writes that follow.
+            // Without a file, as in a read-only folder, no key can reappear. This failure must not block later writes.
             Err(error) if matches!(Path::new(&self.config.dbfilename).try_exists(), Ok(false)) => {
                 warn!("No {name} can be written after FLUSHALL: {error}");
                 return flush.answer.send(io, Ok(()));

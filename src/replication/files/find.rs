@@ -1,4 +1,4 @@
-//! Which files a node starts from. Runs before the executors do.
+//! Finds the files that a node loads at start-up. Runs before the executors start.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -18,14 +18,14 @@ use crate::snapshot::SnapshotHeader;
 use crate::snapshot::assembly::empty_rdb;
 use crate::types::byte_text;
 
-/// What there is at the start.
+/// The files found at start-up.
 #[derive(Default)]
 pub struct Found {
-    /// To be read, one behind the other.
+    /// The files to load, in order.
     pub(super) parts: VecDeque<Part>,
-    /// The append-only file that they are, or a new one.
+    /// The append-only file that the parts belong to, or a newly created one.
     pub(super) files: Option<AppendOnly<Disk>>,
-    /// Other nodes keep their hands off while these are held.
+    /// Locks that keep other nodes from writing the files.
     pub(super) locks: Vec<Lock>,
 }
 
@@ -41,7 +41,8 @@ impl Found {
     }
 }
 
-/// Finds the files of a node, in its working directory, and locks them. `id` is the replication ID that it begins with. The error is for the operator.
+/// Finds and locks the node's files in its working directory. `id` is the initial replication ID. The error is a
+/// message for the operator.
 pub fn find(config: &Config, id: &str) -> Result<Found, String> {
     let mut found = Found::default();
     let snapshot = Path::new(&config.dbfilename);
@@ -57,7 +58,7 @@ pub fn find(config: &Config, id: &str) -> Result<Found, String> {
     }
     let names = names(config);
     leftovers::remove_snapshots(Path::new("."), found.locks.iter().find_map(Lock::killed_pid));
-    // Before opening, which may write a manifest.
+    // Read the times before opening, which may write a manifest.
     let (snapshot_time, log_time) = (modified(snapshot), log_modified(&names));
     if config.appendonly {
         found.files = AppendOnly::open(Disk::here(), &names.folder, &names.file).map_err(|error| error.to_string())?;
@@ -146,14 +147,15 @@ fn keep_newer_snapshot(snapshot: &Path, names: &Names) -> Result<(), String> {
     Ok(())
 }
 
-/// What an increment begins with.
+/// Returns the position annotation that starts an increment.
 pub(super) fn head(replication_id: &str, offset: u64, db: u16) -> Vec<u8> {
     let mut head = Vec::new();
     Annotation::Position(StreamPosition { db: db.into(), replication_id, offset }).write(&mut head);
     head
 }
 
-/// Begins an append-only file with a copy of the snapshot, so that it has everything from the first write on.
+/// Creates an append-only file whose base is a copy of the snapshot, so that it holds the whole data set from the
+/// start.
 fn begin_from(snapshot: &Path, names: &Names) -> Result<AppendOnly<Disk>, String> {
     info!("There is no append-only file yet: it begins with a copy of {}", snapshot.display());
     let mut files =

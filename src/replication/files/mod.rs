@@ -1,12 +1,12 @@
-//! The node's files: `dump.rdb` and the append-only file, as this executor writes them, and reads them at the start.
+//! Saving and loading on the control executor: `dump.rdb` and the append-only file.
 //!
-//! Guarantees
-//! - no core waits for a disk. Clients do that write: with `appendfsync always` for the sync of what they are told, with `everysec` while a sync takes
-//!   longer than two seconds
-//! - what a failing disk does not take is kept and tried again; clients hear of it, and go on when the disk does
+//! Invariants
+//! - No executor blocks on the disk. Only writing clients wait: with `appendfsync always` until their writes are
+//!   synced, and with `everysec` while a sync takes longer than two seconds.
+//! - Data that a failing disk rejects is kept and retried. Clients get errors until the disk works again.
 //!
-//! This is the driver of [`crate::persistence`]: that decides when a save or a sync is due and does the file I/O on threads; this connects it to the journal,
-//! the snapshot and the cores.
+//! This module drives [`crate::persistence`], which decides when a save or sync is due and does the file I/O on
+//! threads. It connects that code to the journal, the snapshot and the shards.
 
 mod aof;
 mod emptying;
@@ -50,7 +50,7 @@ pub(super) use saving::Failure;
 pub use saving::Saved;
 use saving::Saving;
 
-/// Token of the descriptor that tells of files.
+/// The token of the descriptor that signals completions from the file threads.
 pub const FILES: u32 = 18;
 
 /// What a snapshot is saved for.
@@ -58,7 +58,7 @@ pub const FILES: u32 = 18;
 pub enum Purpose {
     /// `dump.rdb`.
     Rdb,
-    /// The same, to be read again at once.
+    /// `dump.rdb`, to be loaded again at once (DEBUG RELOAD).
     Reload,
     /// The base of the append-only file.
     Base,
@@ -74,43 +74,43 @@ const BUSY: Error = Error::text(
 
 #[derive(Default)]
 pub struct Files {
-    /// Raised by all threads with files.
+    /// Raised by the file threads when they make progress.
     signal: Option<Arc<Signal>>,
     saving: Option<Saving>,
     emptying: Option<Emptying>,
     destinations: Destinations,
-    /// A full synchronisation has replaced the data that `dump.rdb` has.
+    /// A full sync has replaced the data set since `dump.rdb` was written.
     snapshot_is_stale: bool,
     log: Option<AofWriter>,
-    /// At most one per client.
+    /// Commands waiting for the append-only file to be synced; at most one per client.
     log_waits: Vec<LogWait>,
-    /// While the append-only file begins anew in another `dir`: the number below which the old one has all batches.
+    /// Set while the append-only file restarts in another `dir`: the old file has all batches below this number.
     moving: Option<u64>,
-    /// `appendonly` is off, and `log` is there for one BGREWRITEAOF.
+    /// `appendonly` is off, and `log` exists only for one BGREWRITEAOF.
     rewrites_only: bool,
-    /// The disk is too far behind for more writes.
+    /// The disk lags too far to accept more writes.
     pub(super) is_late: bool,
-    /// Threads that have not ended perhaps, and write files that the next ones will.
+    /// Previous writer threads that may still be running. Their successors join them before writing the same files.
     log_before: Option<JoinHandle<()>>,
     saving_before: Option<JoinHandle<()>>,
     restore: Option<Box<Restore>>,
-    /// Other nodes keep their hands off the files while these are held. They are in this folder.
+    /// Locks that keep other nodes from writing the files, and the folder that they are in.
     locks: Vec<Lock>,
     folder: PathBuf,
     /// `dbfilename` when locks of other names were last released.
     snapshot_name: OsString,
-    /// What begins as soon as it can.
+    /// Whether a save or a rewrite is scheduled to start as soon as possible.
     save_waits: bool,
     rewrite_waits: bool,
     save_retry: Retry,
     rewrite_retry: Retry,
-    /// What happens when everything is in the files.
+    /// Runs once all writes are in the files.
     when_saved: Option<super::control::Then>,
     figures: Figures,
 }
 
 impl Files {
-    /// The signal of the threads, watched by this executor.
+    /// Returns the file threads' signal, creating and watching it on first use.
     fn signal(&mut self, io: &mut ShardIo) -> std::io::Result<Arc<Signal>> {
         if let Some(signal) = &self.signal {
             return Ok(signal.clone());
@@ -120,7 +120,7 @@ impl Files {
         Ok(self.signal.insert(signal).clone())
     }
 
-    /// Keeps other processes off a file or folder, if that is not done already.
+    /// Locks a file or folder against other processes, unless it is already locked.
     fn lock(&mut self, path: &Path) -> Result<(), persistence::Error> {
         if !self.locks.iter().any(|lock| lock.is_of(path)) {
             self.locks.push(Lock::take(path)?);
@@ -128,7 +128,7 @@ impl Files {
         Ok(())
     }
 
-    /// Whether that snapshot is one for a file.
+    /// Whether snapshot `id` is being saved to a file.
     pub fn saves(&self, id: u64) -> bool {
         self.saving.as_ref().is_some_and(|saving| saving.id == id)
     }
@@ -155,14 +155,14 @@ impl Files {
         }
     }
 
-    /// Nothing comes of the base that is being written, if one is.
+    /// Abandons the base that is being written, if any.
     fn abandon_base(&mut self) {
         if let Some(log) = &mut self.log {
             log.abandon_base();
         }
     }
 
-    /// How far the data are that are read at the start.
+    /// Returns the progress of loading from files.
     pub fn loading(&self) -> Option<LoadingStatus> {
         self.restore.as_ref().map(|restore| restore.status())
     }
@@ -200,15 +200,15 @@ fn names(config: &Config) -> Names {
     Names { folder: text(&config.appenddirname), file: text(&config.appendfilename) }
 }
 
-/// Changes to the data since the last snapshot, as of a moment ago.
+/// Returns the number of changes since the last snapshot. It may be slightly stale.
 fn unsaved_changes(shared: &Shared) -> u64 {
     shared.changes().saturating_sub(shared.saved_changes.load(Ordering::Relaxed))
 }
 
 impl Replication {
-    // What clients ask for
+    // Client requests
 
-    /// SAVE, BGSAVE and BGREWRITEAOF. SAVE is answered when it is done, the others when they have begun.
+    /// Handles BGSAVE and BGREWRITEAOF, which are answered once started or scheduled.
     pub fn on_save(&mut self, io: &mut ShardIo, order: SaveOrder, answer: Answer<Result<&'static str, Error>>) {
         self.give_way(io);
         let may_begin = self.may_save();
@@ -235,7 +235,7 @@ impl Replication {
         answer.send(io, reply);
     }
 
-    /// SAVE, and with `reloads` DEBUG RELOAD: answered when it is done.
+    /// Handles SAVE, or DEBUG RELOAD if `reloads` is set. Answers on completion.
     pub fn save_now(&mut self, io: &mut ShardIo, reloads: bool, answer: Answer<Saved>) {
         self.give_way(io);
         if !self.may_save() {
@@ -247,7 +247,7 @@ impl Replication {
         if self.is_held() {
             return answer.send(io, Err(Error::text("ERR The node is busy, try again")));
         }
-        // What would be written between the snapshot and its loading would be lost.
+        // Pause writes, because any made between the snapshot and its loading would be lost.
         let then = move |replication: &mut Replication, io: &mut ShardIo, _| {
             let begin = move |replication: &mut Replication, io: &mut ShardIo| {
                 replication.give_way(io);
@@ -262,20 +262,20 @@ impl Replication {
         self.barrier(io, BarrierWork::HoldWrites { why: Hold::Reload, hold: true }, Box::new(then));
     }
 
-    /// Writes go on.
+    /// Resumes the writes that DEBUG RELOAD paused.
     fn end_reloading(&mut self, io: &mut ShardIo) {
         self.release_stream(io);
         self.barrier(io, BarrierWork::HoldWrites { why: Hold::Reload, hold: false }, Box::new(|_, _, _| ()));
     }
 
-    /// Gives up a snapshot that the node began on its own, so that a client's request is not refused because of it.
+    /// Abandons a snapshot that the node started on its own, so that it does not block a client's request.
     fn give_way(&mut self, io: &mut ShardIo) {
         if self.files.saving.as_ref().is_some_and(|saving| saving.gives_way) && self.ending.is_none() {
-            self.give_up_saving(io, "a client asks for one");
+            self.give_up_saving(io, "a client requested a save");
         }
     }
 
-    /// Checks that an append-only file can be begun in `dir`, and locks it.
+    /// Checks that an append-only file can be created in `dir`, and locks it.
     pub fn prepare_log(&mut self, dir: &Path) -> Result<(), String> {
         let folder = dir.join(&self.config.appenddirname);
         self.files.lock(&folder).map_err(|error| error.to_string())?;
@@ -293,7 +293,7 @@ impl Replication {
         Ok(())
     }
 
-    /// Begins what has waited for its turn.
+    /// Starts a scheduled rewrite or save, if possible.
     pub fn save_what_waits(&mut self, io: &mut ShardIo) {
         if !self.may_save() {
             return;
@@ -304,14 +304,14 @@ impl Replication {
             && !awaits_data
             && files.rewrite_retry.is_allowed(clock::unix_ms() / 1000);
         if begins_log || std::mem::take(&mut files.rewrite_waits) {
-            // No client waits for the error, and the log has it.
+            // No client waits for the error, and it has been logged.
             let _ = self.begin_rewriting(io);
         } else if std::mem::take(&mut files.save_waits) {
             self.begin_saving(io, Purpose::Rdb, None);
         }
     }
 
-    /// Ten times a second.
+    /// Runs the periodic persistence work, ten times per second.
     pub fn tend_files(&mut self, io: &mut ShardIo) {
         if self.lacks_data() && self.ending.as_ref().is_some_and(|ending| ending.saves) {
             // A full synchronisation began while the final snapshot waited for its turn.
@@ -350,8 +350,8 @@ impl Replication {
         }
     }
 
-    /// Saves without a save point being due: after a full synchronisation, which counts as no change, and after a failed
-    /// save, which refuses the writes that would make a point due.
+    /// Saves even though no save point is due. This is needed after a full sync, which counts as no change, and after a
+    /// failed save, which blocks the writes that would make a point due.
     fn renew_snapshot(&mut self, io: &mut ShardIo) {
         let has_failed = self.files.figures.last_save.is_some_and(|(is_well, _)| !is_well);
         let is_needed = self.files.snapshot_is_stale || has_failed && !self.config.save.0.is_empty();
@@ -368,7 +368,7 @@ impl Replication {
         self.files.snapshot_is_stale = !self.config.save.0.is_empty() || Path::new(&self.config.dbfilename).exists();
     }
 
-    /// Whether the primary's data are still to come, so that a new append-only file would be outdated or empty.
+    /// Whether the primary's data is still to come, so that a new append-only file would be outdated or empty.
     fn awaits_data(&self) -> bool {
         self.replica.is_synchronising() || self.replica.has_dropped_data()
     }
@@ -383,24 +383,25 @@ impl Replication {
         self.is_restoring() || self.replica.is_loading()
     }
 
-    /// Whether a load is under way or has failed. Only a command may then replace the files, which hold more.
+    /// Whether a load is in progress or has failed. The files then hold more than memory, so only an explicit command
+    /// may replace them.
     fn lacks_data(&self) -> bool {
         self.is_loading() || self.replica.has_dropped_data()
     }
 
-    // The end of the process
+    // Shutdown
 
     pub(super) fn has_log(&self) -> bool {
         self.files.log.is_some() && !self.files.rewrites_only
     }
 
-    /// Schedules the final snapshot, which the next [`Self::save_what_waits`] begins.
+    /// Schedules the final snapshot, which the next [`Self::start_scheduled_save`] starts.
     pub(super) fn save_at_end(&mut self, io: &mut ShardIo) {
         if self.lacks_data() {
             return self.flush_at_end(io); // there is nothing new
         }
         if self.files.saving.is_some() {
-            self.give_up_saving(io, "the node ends, and saves anew");
+            self.give_up_saving(io, "the node is shutting down and will save again");
         }
         if let Some(ending) = &mut self.ending {
             ending.saves = true;
@@ -408,7 +409,8 @@ impl Replication {
         self.files.save_waits = true;
     }
 
-    /// Ends the process when the append-only file has everything. Not if the disk does not take it: then it would never end.
+    /// Exits once the append-only file has all writes. A failing disk does not delay the exit, which would otherwise
+    /// never happen.
     pub(super) fn flush_at_end(&mut self, io: &mut ShardIo) {
         self.files.when_saved = Some(Box::new(|replication, io| replication.end_process(io)));
         if self.files.log.as_ref().is_some_and(|log| !log.is_whole) {
@@ -418,14 +420,15 @@ impl Replication {
         self.pump_log(io);
     }
 
-    /// The process ends: a snapshot that is being saved is of no use, and its thread removes it. A disk that hangs holds up nobody.
+    /// Abandons any save at exit and waits briefly for its thread to remove the file. A hanging disk does not block the
+    /// exit.
     pub(super) fn remove_unfinished(&mut self, io: &mut ShardIo) {
         const PATIENCE: Duration = Duration::from_millis(100);
         (self.files.save_waits, self.files.rewrite_waits) = (false, false);
         if let Some(ending) = &mut self.ending {
             ending.saves = false;
         }
-        self.give_up_saving(io, "the node ends");
+        self.give_up_saving(io, "the node is shutting down");
         let began = Instant::now();
         let threads = || self.files.saving_before.iter().chain(&self.files.log_before);
         while !threads().all(JoinHandle::is_finished) && began.elapsed() < PATIENCE {
@@ -433,7 +436,7 @@ impl Replication {
         }
     }
 
-    /// The process does not end, or not because of the files.
+    /// Cancels an exit that waits for the files. Returns whether there was one.
     pub(super) fn forget_end(&mut self) -> bool {
         self.files.when_saved.take().is_some()
     }
@@ -443,7 +446,7 @@ impl Replication {
         self.files.log.as_ref().is_some_and(|log| log.is_whole)
     }
 
-    /// Gives a sample to the latency monitor, if it wants it.
+    /// Reports a sample to the latency monitor if it reaches the threshold.
     fn observe_latency(&self, io: &mut ShardIo, event: &'static str, took: Duration) {
         let latency_ms = took.as_millis() as u64;
         if (1..=latency_ms).contains(&self.config.latency_monitor_threshold) {
@@ -451,7 +454,7 @@ impl Replication {
         }
     }
 
-    /// Lets cores know whether clients may write.
+    /// Publishes to the shards whether a disk error blocks client writes.
     fn tell_disk_trouble(&mut self, io: &mut ShardIo) {
         let files = &self.files;
         let has_points = !self.config.save.0.is_empty() && self.config.stop_writes_on_bgsave_error;
@@ -467,7 +470,7 @@ impl Replication {
         }
     }
 
-    /// Whether the data are still read from the node's files.
+    /// Whether the node is still loading its files.
     pub(super) fn is_restoring(&self) -> bool {
         self.files.restore.is_some()
     }

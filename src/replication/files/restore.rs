@@ -1,13 +1,14 @@
-//! The node's data at its start: read from its files, as a replica takes them from its primary.
+//! Loads the data set from files at start-up, with the same code that a replica uses for its primary's data.
 //!
 //! Invariants
-//! - clients are served when all is there, and hear `LOADING` until then
-//! - an append-only file that ends in the middle of a command or of a block is cut there, where `aof-load-truncated`
-//!   allows it, and the end is kept in a side file; anything else that is not as it should be ends the process, and
-//!   leaves the files as they are ([`failures`])
-//! - what the files tell of the replication stream is where the node goes on: replicas that are not beyond it need no full synchronisation
+//! - Clients get `LOADING` until everything is loaded.
+//! - An append-only file that ends inside a command or block is truncated there if `aof-load-truncated` allows it, and
+//!   the tail is kept in a side file. Any other damage ends the process and leaves the files untouched ([`failures`]).
+//! - The node resumes at the replication position recorded in the files, so replicas that are not past it need no full
+//!   sync.
 //!
-//! An RDB file goes into a data set of its own, which takes the place of the empty one at once; commands are applied like those of a primary.
+//! An RDB file is loaded into a separate data set, which then replaces the empty one atomically. Commands are applied
+//! like a primary's.
 
 mod failures;
 
@@ -38,17 +39,17 @@ use crate::shard::role::Loading;
 use crate::shard::{Message, ShardIo};
 
 const READ_BYTES: usize = 256 << 10;
-/// How often the log says how far loading is.
+/// How often loading progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 enum Stage {
-    /// The shards are being told.
+    /// Waiting for the shards to pass a barrier.
     Waiting,
-    /// An RDB file is read into a data set of its own.
+    /// Reading an RDB file into a separate data set.
     Data(Box<Loader>),
-    /// All of it was read.
+    /// The RDB data is read, but the shards may still be inserting it.
     Loaded(Box<Loader>),
-    /// Commands are applied, up to that place in the file.
+    /// Applying commands up to file offset `end`.
     Commands { end: u64 },
 }
 
@@ -58,7 +59,7 @@ pub(super) struct Restore {
     reported: Instant,
     files: Option<AppendOnly<Disk>>,
     parts: VecDeque<Part>,
-    /// The one that is being read, and how much of it was.
+    /// The part being read, and the number of bytes read from it.
     part: Part,
     read: u64,
     file: Option<File>,
@@ -67,13 +68,13 @@ pub(super) struct Restore {
     read_before: u64,
     keys: u64,
     started_ms: u64,
-    /// The files tell where in a replication stream the data are.
+    /// The files record the data's position in a replication stream.
     is_placed: bool,
-    /// The last part ends there: its tail was torn.
+    /// The offset at which to truncate the last part's torn tail.
     torn_at: Option<u64>,
-    /// Commands that failed, as far as the configuration allows that.
+    /// The number of failed commands that the configuration allowed to skip.
     skipped_commands: u64,
-    /// DEBUG RELOAD: the node has data and a role already.
+    /// Set for DEBUG RELOAD, where the node already has data and a role.
     reloads: Option<Answer<Saved>>,
     _locks: Vec<Lock>,
 }
@@ -106,7 +107,7 @@ impl Restore {
     }
 }
 
-/// Ends the process: the data cannot be had.
+/// Exits the process because the data cannot be loaded.
 fn give_up(message: &str) -> ! {
     error!("{message}");
     eprintln!("{message}");
@@ -114,14 +115,14 @@ fn give_up(message: &str) -> ! {
 }
 
 impl Replication {
-    /// Begins with what was found: data to be read, or an append-only file to go on with.
+    /// Starts from the files found: loads their data, or resumes an empty append-only file.
     pub(in crate::replication) fn begin_with(&mut self, io: &mut ShardIo, mut found: Found) {
         self.files.folder.clone_from(&self.config.dir);
         if found.has_data() {
             if let Some(age) = found.age() {
                 self.replica.note_age_of_files(age);
             }
-            // Changes of role wait until the node has its data.
+            // Role changes wait until the data is loaded.
             self.changes = Some(VecDeque::new());
             return self.restore(io, found, None);
         }
@@ -133,7 +134,7 @@ impl Replication {
         }
     }
 
-    /// DEBUG RELOAD, once the snapshot is there.
+    /// Loads the snapshot that DEBUG RELOAD has just saved.
     pub(super) fn reload(&mut self, io: &mut ShardIo, path: PathBuf, answer: Answer<Saved>) {
         let len = std::fs::metadata(&path).map_or(0, |file| file.len());
         let found = Found { parts: [Part { path, kind: Kind::Rdb, len }].into(), ..Found::default() };
@@ -168,7 +169,7 @@ impl Replication {
         self.read_part(io);
     }
 
-    /// Begins to read a part.
+    /// Starts reading the current part.
     fn read_part(&mut self, io: &mut ShardIo) {
         let Some(restore) = &mut self.files.restore else { return };
         let path = restore.part.path.clone();
@@ -190,7 +191,7 @@ impl Replication {
         self.read_from(io, placed);
     }
 
-    /// Begins to apply commands, whose place in the stream may be known.
+    /// Starts applying commands. `placed` is their position in the stream, if known.
     fn read_from(&mut self, io: &mut ShardIo, placed: Option<Placed>) {
         let Some(restore) = &mut self.files.restore else { return };
         let Some(file) = &restore.file else { return };
@@ -212,7 +213,7 @@ impl Replication {
         self.go_on_restoring(io);
     }
 
-    /// Goes on with what is being read, as far as shards take it.
+    /// Continues loading until the shards apply backpressure.
     pub(in crate::replication) fn go_on_restoring(&mut self, io: &mut ShardIo) {
         match self.files.restore.as_ref().map(|restore| &restore.stage) {
             Some(Stage::Data(_)) => self.read_records(io),
@@ -251,7 +252,7 @@ impl Replication {
                 Err(error) => restore.unreadable(&error),
             };
             let fed = match loader.feed(&buffer[..read]) {
-                // What is behind the data are commands.
+                // Commands follow the RDB data.
                 Err(LoadError::Trailing { offset }) if restore.files.is_some() => Ok(Some(offset)),
                 Err(error) => Err(error),
                 Ok(()) => Ok((read == 0).then_some(restore.read)),
@@ -259,7 +260,7 @@ impl Replication {
             restore.read += read as u64;
             let ended = fed.and_then(|ended| match ended {
                 Some(end) => match loader.finish() {
-                    // The reader has looked ahead, behind a large value.
+                    // The reader has read ahead, past a large value.
                     Err(LoadError::Damaged(rdb::Error { offset, reason: Reason::Trailing }))
                         if restore.files.is_some() =>
                     {
@@ -290,7 +291,7 @@ impl Replication {
         }
     }
 
-    /// A shard has taken in a part of the data, if it was one of these.
+    /// Handles a shard's confirmation of loaded data. Returns false if `id` does not belong to this restore.
     pub(in crate::replication) fn on_restored(
         &mut self,
         io: &mut ShardIo,
@@ -309,7 +310,7 @@ impl Replication {
         true
     }
 
-    /// The data take the place of the empty data set.
+    /// Replaces the empty data set with the loaded one.
     fn install_data(&mut self, io: &mut ShardIo) {
         let Some(restore) = &mut self.files.restore else { return };
         let Stage::Loaded(loader) = std::mem::replace(&mut restore.stage, Stage::Waiting) else { return };
@@ -371,7 +372,7 @@ impl Replication {
             info!(
                 "Another server has appended to the append-only file: the replication history before that is dropped"
             );
-            // The offset stays, as later notes count from it.
+            // Keep the offset, because later annotations count from it.
             let offset = self.primary.machine.stream().offset();
             self.tell_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset });
         }
@@ -381,7 +382,7 @@ impl Replication {
         self.next_part(io);
     }
 
-    // The end
+    // Completion
 
     fn next_part(&mut self, io: &mut ShardIo) {
         let Some(restore) = &mut self.files.restore else { return };
@@ -396,7 +397,7 @@ impl Replication {
         }
     }
 
-    /// Everything is there.
+    /// Finishes the restore after the last part.
     fn restored(&mut self, io: &mut ShardIo) {
         let Some(restore) = self.files.restore.take() else { return };
         let Restore { began, files, part, keys, is_placed, torn_at, skipped_commands, reloads, _locks: locks, .. } =
@@ -415,10 +416,10 @@ impl Replication {
         }
         self.files.locks = locks;
         let target = self.config.replicaof.clone();
-        // Frees what was read, and takes no notes from a primary.
+        // Frees the read buffers and stops accepting annotations, which a primary does not send.
         self.stand_at(self.primary.machine.stream().offset(), self.replica.stream.database());
         if is_placed && target.is_none() {
-            // What comes from here on no replica has had.
+            // No replica has seen the writes that follow, so they start a new history.
             self.tell_primary(io, PrimaryEvent::Promoted);
         }
         self.owns_position();
@@ -427,17 +428,18 @@ impl Replication {
                 cut_torn_end(&mut files, &part.path, end);
             }
             let history = self.primary.machine.stream().history();
-            // A primary selects a database before its first write, a replica goes on with its primary's stream.
+            // A primary selects a database before its first write; a replica continues its primary's stream.
             let database = if target.is_some() { self.replica.stream.database() } else { 0 };
             let head = head(history.id(), history.offset(), database);
-            // Where the place of the last part in the stream is known, or it is empty, a note in it tells what follows.
+            // If the last part is empty or its stream position is known, a position annotation in it is enough.
+            // Otherwise start a new increment.
             let resumed = files.resume().map_err(|error| error.to_string()).and_then(|()| {
                 let is_empty = files.parts().last().is_some_and(|part| part.len == 0);
                 let begun = if is_placed || is_empty { files.append(&[&head]) } else { files.begin_increment(&head) };
                 begun.map_err(|error| error.to_string())
             });
             if let Err(error) = resumed {
-                give_up(&format!("The append-only file cannot be gone on with: {error}"));
+                give_up(&format!("The append-only file cannot be reopened for appending: {error}"));
             }
             self.go_on_with(io, files);
         }
@@ -458,27 +460,27 @@ impl Replication {
         self.barrier(io, BarrierWork::Restored { logs }, Box::new(then));
     }
 
-    /// Appends to these files from here on.
+    /// Resumes appending to `files`.
     fn go_on_with(&mut self, io: &mut ShardIo, files: AppendOnly<Disk>) {
         let offset = self.primary.machine.stream().offset();
         let begin = |signal| AofWriter::start(None, signal, Some(files), names(&self.config), offset);
         let started = self.files.signal(io).and_then(begin);
         match started {
             Ok(log) => self.files.log = Some(log),
-            Err(error) => give_up(&format!("The append-only file cannot be gone on with: {error}")),
+            Err(error) => give_up(&format!("The append-only file cannot be reopened for appending: {error}")),
         }
         self.follow_log(io);
     }
 }
 
-/// Moves the bytes from `end` on from the last part, at `path`, to a side file.
+/// Moves the bytes after `end` from the last part, at `path`, to a side file.
 fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
     let place = path.display();
     let side = side_files::keep_tail(path, end).unwrap_or_else(|error| {
         give_up(&format!("The torn end of {place} cannot be kept in a side file: {error}. Make room in its folder."))
     });
     if let Err(error) = files.truncate_last(end) {
-        give_up(&format!("The append-only file cannot be cut to where it is whole: {error}"));
+        give_up(&format!("The append-only file cannot be truncated to its last complete command: {error}"));
     }
     warn!(
         "AOF {place} loaded anyway because aof-load-truncated is enabled: it is cut to {end} bytes. The rest is kept in {}.",
@@ -486,8 +488,10 @@ fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
     );
 }
 
-/// For commands without a note of their position, behind data that have one. Another server has written them, and its files are not its replication
-/// stream byte for byte: counting them would give a wrong offset, from which a primary would repeat or skip writes.
+/// Returns a fresh history for commands that have no position annotation but follow data that has one.
+///
+/// Another server wrote them, and its files do not match its replication stream byte for byte. Counting them would give
+/// a wrong offset, from which a primary would repeat or skip writes.
 fn unknown_history() -> Placed {
     Placed { id: random_hex(), offset: 0, db: 0 }
 }
@@ -496,20 +500,21 @@ fn ended_with(restore: &Option<Box<Restore>>) -> bool {
     restore.as_ref().is_none_or(|restore| !matches!(restore.stage, Stage::Data(_)))
 }
 
-/// The place in a stream that the notes at the beginning of a file tell first.
+/// Returns the first stream position in the annotations at the start of a file.
 fn first_position(file: &File) -> io::Result<Option<Placed>> {
     let mut bytes = Vec::new();
     file.take(annotations::MAX_LINE_BYTES as u64).read_to_end(&mut bytes)?;
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     let mut notes = lines.take_while(|line| line.starts_with(b"#") && line.ends_with(b"\n"));
     Ok(notes.find_map(|line| match Annotation::parse(line)? {
-        // The stream reads the note as well, and selects its database.
+        // The stream parser reads the annotation too, and selects its database.
         Annotation::Position(at) => Some(Placed { id: at.replication_id.to_owned(), offset: at.offset, db: 0 }),
         Annotation::Time { .. } | Annotation::Closed => None,
     }))
 }
 
-/// Where the bytes `from..end` of a file end without trailing zeros, which a power loss leaves in place of appends that were not synced.
+/// Returns the end of the range `from..end` without trailing zeros, which a power loss leaves in place of unsynced
+/// appends.
 fn end_without_zeros(file: &File, from: u64, mut end: u64) -> io::Result<u64> {
     let mut buffer = vec![0; READ_BYTES];
     while end > from {

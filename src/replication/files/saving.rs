@@ -1,9 +1,9 @@
-//! A snapshot on its way to a file: `dump.rdb`, or the base of an append-only file.
+//! Saves a snapshot to a file: `dump.rdb`, or the base of an append-only file.
 //!
 //! Invariants
-//! - one at a time, and none while the cores make one for replicas
-//! - cores send no more than the disk has taken, but for a bounded part
-//! - what was there before stays until the new file is whole and on disk; of one that failed nothing is left
+//! - Only one save runs at a time, and none while the shards produce a snapshot for replicas.
+//! - The shards get only a bounded amount ahead of the disk.
+//! - The previous file stays until the new one is complete and synced. A failed save leaves nothing behind.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ use crate::snapshot::assembly::{Delivery, Sink, Snapshot, Stage};
 use crate::snapshot::{Chunk, SnapshotFormat};
 use crate::types::byte_text;
 
-/// What a save is to end with: the error reply where it failed.
+/// The result of a save, with the error reply on failure.
 pub type Saved = Result<(), Error>;
 
 pub(super) enum Job {
@@ -60,24 +60,24 @@ pub(super) struct Saving {
     snapshot: Snapshot,
     sink: Sink,
     cut: Option<Cut>,
-    /// The thread with the file, once it is known where that is to be.
+    /// The writer thread, started once the file's path is known.
     file: Option<Worker<Job, Done>>,
     /// The path of `dump.rdb` when the file was opened.
     path: PathBuf,
     answers: Vec<Answer<Saved>>,
-    /// No client and no save point has asked for it, so it gives way to a client's SAVE or BGSAVE.
+    /// No client or save point requested this save, so a client's SAVE or BGSAVE preempts it.
     pub gives_way: bool,
-    /// The thread is to finish the file.
+    /// The `Finish` job has been submitted.
     is_finishing: bool,
-    /// The thread need not go on if not.
+    /// Cleared to make the writer thread stop early.
     is_wanted: Arc<AtomicBool>,
 }
 
-/// Why there is no new snapshot.
+/// Why a save produced no snapshot.
 pub(in crate::replication) enum Failure {
-    /// The disk does not take it, or something else is wrong: clients are to hear of it.
+    /// A disk error or another fault, which is reported to clients.
     Broken(String),
-    /// It is no longer wanted.
+    /// The save was cancelled.
     GivenUp(String),
 }
 
@@ -89,13 +89,13 @@ impl Failure {
     }
 }
 
-/// The file's thread.
+/// Returns the job handler of the writer thread.
 fn work(target: Target, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> impl FnMut(Job) -> Done + Send + 'static {
     let mut file: Option<SnapshotFile> = None;
     let mut run = move |job: Job| {
         if !is_wanted.load(Ordering::Relaxed) {
             file = None;
-            return Ok(Done::Failed("it was given up".to_owned()));
+            return Ok(Done::Failed("the save was cancelled".to_owned()));
         }
         let mut open = match file.take() {
             Some(open) => open,
@@ -118,7 +118,7 @@ fn work(target: Target, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> impl FnMut(
 }
 
 impl Replication {
-    /// Begins to save a snapshot. Only while none is being made. The answer is sent when it is over.
+    /// Starts saving a snapshot. No other snapshot may be in progress. `answer` is sent when the save ends.
     pub(super) fn begin_saving(&mut self, io: &mut ShardIo, purpose: Purpose, answer: Option<Answer<Saved>>) {
         let machine = &mut self.primary.machine;
         let in_stream = purpose == Purpose::Base || machine.stream().backlog().is_some();
@@ -155,7 +155,7 @@ impl Replication {
 
     fn save_cut(&mut self, io: &mut ShardIo, id: u64, cut: Cut) {
         let Some(saving) = self.files.saving.as_mut().filter(|saving| saving.id == id) else {
-            return; // given up meanwhile
+            return; // abandoned meanwhile
         };
         let at = cut.at;
         saving.cut = Some(cut);
@@ -169,7 +169,7 @@ impl Replication {
         }
     }
 
-    /// The place of the cut in the stream is known.
+    /// Continues the save once the cut's stream offset is known.
     pub(in crate::replication) fn saved_at(&mut self, io: &mut ShardIo, offset: u64) {
         let Some(saving) = &self.files.saving else { return };
         let db = match &saving.cut {
@@ -211,7 +211,7 @@ impl Replication {
         Ok(destination)
     }
 
-    /// The file can be written: at that place, or under a temporary name.
+    /// Starts the writer thread: for a base at `place`, otherwise for `dump.rdb` under a temporary name.
     pub(super) fn open_snapshot_file(&mut self, io: &mut ShardIo, place: Option<PathBuf>) {
         let target =
             match place.map_or_else(|| self.snapshot_destination().map(Target::Snapshot), |at| Ok(Target::Base(at))) {
@@ -237,7 +237,7 @@ impl Replication {
         self.write_snapshot();
     }
 
-    /// A part of the snapshot has come.
+    /// Handles a snapshot chunk from a shard.
     pub(in crate::replication) fn save_chunk(&mut self, io: &mut ShardIo, chunk: Chunk) {
         let Some(saving) = self.files.saving.as_mut().filter(|saving| saving.id == chunk.id) else { return };
         if saving.snapshot.stage == Stage::Starting {
@@ -268,7 +268,7 @@ impl Replication {
         granted.into_iter().for_each(|(shard, bytes)| self.grant_snapshot(io, id, shard, bytes));
     }
 
-    /// The file's thread has done something.
+    /// Handles completions from the writer thread.
     pub(super) fn on_snapshot_file(&mut self, io: &mut ShardIo) {
         let done = match &self.files.saving {
             Some(Saving { file: Some(file), .. }) => file.done(),
@@ -291,13 +291,13 @@ impl Replication {
         }
     }
 
-    /// Nothing comes of it: what was there before stays.
+    /// Abandons the save after an error. The previous file stays.
     #[cold]
     pub(in crate::replication) fn saving_failed(&mut self, io: &mut ShardIo, error: &str) {
         self.abandon_saving(io, Failure::Broken(error.to_owned()));
     }
 
-    /// It is no longer wanted, if there is one.
+    /// Cancels the current save, if any.
     pub(in crate::replication) fn give_up_saving(&mut self, io: &mut ShardIo, reason: &str) {
         self.abandon_saving(io, Failure::GivenUp(reason.to_owned()));
     }
@@ -307,20 +307,20 @@ impl Replication {
         let (id, error) = (saving.id, failure.text());
         match saving.purpose {
             _ if matches!(failure, Failure::GivenUp(_)) => {
-                info!("The snapshot that was being saved is given up: {error}")
+                info!("The save in progress was cancelled: {error}")
             }
             Purpose::Rdb | Purpose::Reload => warn!(
-                "Background saving error: {error}. See that 'dir' has room and may be written to; the snapshot before stays as it is."
+                "Background saving error: {error}. Check that 'dir' is writable and has free space. The previous snapshot is unchanged."
             ),
             Purpose::Base => warn!(
-                "Background AOF rewrite terminated with error: {error}. The append-only file goes on as it is; see that 'dir' has room."
+                "Background AOF rewrite terminated with error: {error}. The current append-only file stays in use. Check that 'dir' has free space."
             ),
         }
         self.order_all(io, || Order::AbortSnapshot { id });
         self.saving_over(io, Err(failure));
     }
 
-    /// Ends it, well or not.
+    /// Finishes the save, successful or not.
     pub(super) fn saving_over(&mut self, io: &mut ShardIo, result: Result<(), Failure>) {
         let Some(mut saving) = self.files.saving.take() else { return };
         saving.is_wanted.store(false, Ordering::Relaxed);
@@ -378,13 +378,14 @@ impl Replication {
         if saving.purpose == Purpose::Reload && !is_well {
             self.end_reloading(io);
         }
-        // The caller that gives a snapshot up is in the middle of a change, and may have one of its own to begin.
+        // A caller that cancels a save is in the middle of a change, and may start a save of its own.
         if !matches!(result, Err(Failure::GivenUp(_))) {
             self.save_what_waits(io);
         }
     }
 
-    /// Accounts for an attempt to write `dump.rdb`. `changes` is the count of changes that it has, or `None` on failure.
+    /// Records an attempt to write `dump.rdb`. `changes` is the change count that the file includes, or `None` on
+    /// failure.
     pub(super) fn record_save(&mut self, io: &mut ShardIo, changes: Option<u64>, took_s: u64) {
         let now_s = clock::unix_ms() / 1000;
         self.files.figures.last_save = Some((changes.is_some(), took_s));

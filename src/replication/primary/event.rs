@@ -1,4 +1,4 @@
-//! What the machine of a primary is told, and what it wants done.
+//! The events that the primary's state machine receives, and the actions that it requests.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use crate::resp::{Out, OwnedArgs};
 use crate::shard::control::{Acknowledged, Durability, WaitFor};
 use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
 
-/// A connection to a replica: the client ID that it had on its shard.
+/// Identifies a replica's connection by the client ID that it had on its shard.
 pub type LinkId = u64;
 
 /// A connection that asks to be a replica.
@@ -24,14 +24,14 @@ pub struct ReplicaHandshake {
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
     pub name: String,
-    /// The user that it has logged in as.
+    /// The authenticated user.
     pub user: Option<String>,
     pub fd: i32,
-    /// Unix time.
+    /// Unix time in milliseconds.
     pub connected_ms: u64,
 }
 
-/// What happens to the machine.
+/// An input to the state machine.
 pub enum Event<'a> {
     /// A shard has handed over a connection.
     Joined {
@@ -42,7 +42,7 @@ pub enum Event<'a> {
         link: LinkId,
         bytes: &'a [u8],
     },
-    /// So many bytes of the last [`Action::Send`] have left.
+    /// `bytes` bytes of the last [`Action::Send`] have been sent.
     Sent {
         link: LinkId,
         bytes: usize,
@@ -51,36 +51,36 @@ pub enum Event<'a> {
     Closed {
         link: LinkId,
     },
-    /// The writes of a core.
+    /// A shard's batch of writes.
     Log(Box<LogBatch>),
-    /// As a replica: bytes of the own primary's stream.
+    /// As a replica: bytes of the upstream primary's stream.
     Stream(&'a [u8]),
-    /// All locks were held, and the snapshot has begun. Also tells that the log is on.
+    /// The snapshot has begun, with all locks held. This also implies that the log is on.
     Cut {
         snapshot: u64,
         at: CutAt,
         header: SnapshotHeader,
     },
     Chunk(Box<Chunk>),
-    /// The shards have done what [`Action::AbortSnapshot`] said, or cannot go on (or begin) for the reason given.
+    /// The shards have completed [`Action::AbortSnapshot`], or cannot start or continue because of `error`.
     SnapshotOver {
         snapshot: u64,
         error: Option<String>,
     },
-    /// So many bytes of [`Action::SpoolWrite`] are in the file, or why not.
+    /// The result of [`Action::SpoolWrite`]: the number of bytes written, or the error.
     SpoolWritten {
         spool: u64,
         result: Result<usize, String>,
     },
-    /// What [`Action::SpoolRead`] asked for.
+    /// The result of [`Action::SpoolRead`].
     SpoolRead {
         spool: u64,
         link: LinkId,
         result: Result<Bytes, String>,
     },
-    /// What [`Action::TurnLogOff`] asked for is done.
+    /// [`Action::TurnLogOff`] is complete.
     LogIsOff,
-    /// Somebody waits for so many replicas, or for all that follow, until `deadline_ms` if there is one.
+    /// Starts a wait for `replicas` replicas, or for all if `None`, until `deadline_ms` if set.
     Wait {
         who: u64,
         replicas: Option<usize>,
@@ -88,87 +88,89 @@ pub enum Event<'a> {
         target: WaitFor,
         deadline_ms: Option<u64>,
     },
-    /// A client no longer waits.
+    /// A client has stopped waiting.
     WaitOver {
         who: u64,
     },
-    /// The node is to be a replica; the shards have turned their logs off, all batches below this number are closed.
+    /// The node is becoming a replica. The shards have turned their logs off, and all batches below `number` are
+    /// closed.
     Demoted {
         number: u64,
     },
-    /// The node is a primary from now on; the log is on.
+    /// The node has become a primary, and the log is on.
     Promoted,
-    /// As a replica: the own primary is there and the data are in order, or not.
+    /// As a replica: whether the link to the upstream primary is up and the data is in sync.
     Upstream {
         up: bool,
     },
-    /// As a replica: the data are those of another history (a full resynchronisation is about to begin).
+    /// As a replica: the data belongs to another history (a full resync is about to begin).
     NewHistory {
         id: String,
         offset: u64,
     },
-    /// As a replica: the primary goes on, perhaps under a new ID, which it has from `offset` on.
+    /// As a replica: the primary continues the stream, possibly under a new ID from `offset` on.
     Continued {
         id: String,
         offset: u64,
     },
-    /// What [`Action::PauseWrites`] asked for is done: all batches with writes are below this number.
+    /// [`Action::PauseWrites`] is complete: all batches with writes are below `number`.
     WritesPaused {
         number: u64,
     },
-    /// The node that [`Action::FollowTarget`] named has taken over, or will not.
+    /// The node named by [`Action::FollowTarget`] has taken over or refused.
     FailoverAnswered {
         accepted: bool,
     },
-    /// Time has passed; ten times a second.
+    /// The periodic timer, ten times per second.
     Tick,
 }
 
 /// Why a link is closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// It was told so, or got all it wanted.
+    /// The replica has received its final reply or everything that it requested.
     Done,
-    /// It did not acknowledge, or not take the snapshot.
+    /// The replica stopped acknowledging or reading the snapshot.
     TimedOut,
     OutputLimit,
-    /// It sent what a replica does not send.
+    /// The replica violated the protocol.
     Protocol,
-    /// It has to synchronise anew with this node.
+    /// The replica must resync with this node.
     Resync,
-    /// The snapshot that it was to get failed.
+    /// The replica's snapshot failed.
     SnapshotFailed,
     Killed,
 }
 
-/// What the machine wants done.
+/// An output of the state machine, for its driver to carry out.
 pub enum Action {
-    /// Send this. There is one at a time for a link, until all of it was reported by [`Event::Sent`].
+    /// Send `out`. A link has one send in flight, until [`Event::Sent`] has reported all its bytes.
     Send {
         link: LinkId,
         out: Out,
     },
-    /// Close the connection; no event of it follows.
+    /// Close the connection. No further events follow for it.
     Close {
         link: LinkId,
         reason: Reason,
     },
-    /// Begin a snapshot of all shards, and turn the log on if it is off. [`Event::Cut`] or [`Event::SnapshotOver`] answers.
+    /// Begin a snapshot of all shards, and turn the log on if it is off. [`Event::Cut`] or [`Event::SnapshotOver`]
+    /// answers.
     StartSnapshot {
         id: u64,
         format: SnapshotFormat,
     },
-    /// Nobody wants it any more; [`Event::SnapshotOver`] answers.
+    /// Abort a snapshot that is no longer needed. [`Event::SnapshotOver`] answers.
     AbortSnapshot {
         id: u64,
     },
-    /// A shard may send so many bytes more of the snapshot.
+    /// Grant a shard credit for `bytes` more bytes of the snapshot.
     Grant {
         snapshot: u64,
         shard: usize,
         bytes: usize,
     },
-    /// Make a temporary file for a snapshot that is sent with its length.
+    /// Create a temporary file for a snapshot that is sent with a length prefix.
     SpoolOpen {
         spool: u64,
     },
@@ -185,46 +187,47 @@ pub enum Action {
     SpoolClose {
         spool: u64,
     },
-    /// Nobody needs the log any more; [`Event::LogIsOff`] answers.
+    /// Turn off the log, which is no longer needed. [`Event::LogIsOff`] answers.
     TurnLogOff,
-    /// So many bytes of batches are merged.
+    /// Report that `bytes` bytes of batches have been merged.
     Merged {
         bytes: usize,
     },
     /// How many replicas count for `min-replicas-to-write`.
     GoodReplicas(usize),
-    /// WAIT is over: who has acknowledged; `None` when the node has become a replica.
+    /// Answer a wait with the acknowledgement counts, or with `None` if the node has become a replica.
     Answer {
         who: u64,
         acknowledged: Option<Acknowledged>,
     },
-    /// What [`Event::Demoted`] asked for is done: the stream ends here.
+    /// [`Event::Demoted`] is complete: the node's own stream ends here.
     Demoted,
-    /// Let no client write until [`Action::ResumeWrites`]; [`Event::WritesPaused`] answers.
+    /// Pause client writes until [`Action::ResumeWrites`]. [`Event::WritesPaused`] answers.
     PauseWrites,
     ResumeWrites,
-    /// Become a replica of that node, and ask it with PSYNC FAILOVER to take over; [`Event::FailoverAnswered`] tells how that went.
+    /// Become a replica of this address and ask it to take over with PSYNC FAILOVER. [`Event::FailoverAnswered`]
+    /// answers.
     FollowTarget {
         host: String,
         port: u16,
     },
-    /// Be a primary again, and let clients write then: what was held up is not to meet a replica.
+    /// Become a primary again, and only then resume writes, so that paused writes do not run on a replica.
     FollowNobody,
-    /// A PSYNC FAILOVER of the own primary: become a primary. [`Event::Promoted`] answers.
+    /// Become a primary, because the upstream primary sent PSYNC FAILOVER. [`Event::Promoted`] answers.
     PromoteSelf,
-    /// The cut of the snapshot for a file is at that place in the stream.
+    /// The cut of the snapshot for a file is at this stream offset.
     SavedAt {
         offset: u64,
     },
-    /// A snapshot for a file may begin that had to wait for one for replicas.
+    /// A snapshot for a file that was waiting for a full sync may start.
     MaySave,
 }
 
-/// The configuration, as far as it matters here.
+/// The settings that the state machine uses.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub backlog_bytes: u64,
-    /// 0 keeps it for ever.
+    /// 0 keeps the backlog forever.
     pub backlog_ttl_s: u64,
     pub ping_period_s: u64,
     pub timeout_s: u64,

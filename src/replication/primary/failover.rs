@@ -1,13 +1,14 @@
-//! FAILOVER: this primary and one of its replicas change places, without losing a write.
+//! FAILOVER: this primary and one of its replicas swap roles without losing a write.
 //!
-//! The shards hold writes up; when a replica has acknowledged all that was written before, this node becomes its replica, and asks it with
-//! `PSYNC ... FAILOVER` to be the primary from then on. The other side of it is here too: a replica that is asked so promotes itself first.
+//! The shards pause writes. Once a replica has acknowledged all earlier writes, this node becomes its replica and asks
+//! it with `PSYNC ... FAILOVER` to become the primary. The target's side is here too: a replica that gets this request
+//! promotes itself first.
 //!
 //! Invariants
-//! - writes are held up from the beginning to the end, whichever end that is
-//! - nobody becomes a replica of this node meanwhile
-//! - unless the failover is forced, a target that has lost writes since it acknowledged them refuses to take over
-//! - both states end: the wait when no replica is left to wait for, and the takeover by a deadline
+//! - Writes are paused for the whole failover, whatever its outcome.
+//! - No new replica is accepted meanwhile.
+//! - Unless the failover is forced, a target that has lost writes since it acknowledged them refuses to take over.
+//! - Both states terminate: the wait when no replica is left to wait for, and the takeover at a deadline.
 
 use tracing::info;
 
@@ -17,7 +18,7 @@ use crate::commands::replication::FailoverRequest;
 use crate::observe;
 use crate::types::numbers::parse_i64;
 
-/// The least time that the target gets to take over, however little is left of TIMEOUT.
+/// The minimum time that the target gets to take over, however little is left of TIMEOUT.
 const MIN_TAKEOVER_MS: u64 = 5000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,22 +29,22 @@ pub(super) enum Failover {
         to: Option<(String, i64)>,
         deadline_ms: Option<u64>,
         force: bool,
-        /// All batches below this number are all that was written; `None` until writes are held up.
+        /// All writes are in batches below this number; `None` until writes are paused.
         number: Option<u64>,
     },
     InProgress {
         to: (String, i64),
-        /// If the target has not answered by then, this node is the primary again.
+        /// If the target has not answered by this time, this node becomes the primary again.
         deadline_ms: u64,
         /// The target has acknowledged every write; otherwise the failover is forced.
         is_synced: bool,
     },
 }
 
-/// A connection that waits for this node's promotion, which it has asked for.
+/// A connection that has requested this node's promotion and waits for it.
 pub(super) type Successor = (LinkId, ReplicaHandshake);
 
-/// Whether a replica listens there.
+/// Whether the replica listens at this address.
 fn is_at(link: &Link, (host, port): &(String, i64)) -> bool {
     i64::from(link.handshake.capabilities.listening_port) == *port
         && link.ip().is_some_and(|ip| ip.eq_ignore_ascii_case(host))
@@ -58,7 +59,7 @@ impl Primary {
         }
     }
 
-    /// FAILOVER; the error reply where it cannot be.
+    /// Starts a FAILOVER, or returns the error reply.
     pub fn fail_over(&mut self, request: FailoverRequest, now_ms: u64) -> Result<(), &'static str> {
         let FailoverRequest { to, timeout_ms, force } = request;
         if self.failover != Failover::None {
@@ -89,7 +90,7 @@ impl Primary {
         Ok(())
     }
 
-    /// FAILOVER ABORT; the error reply if there is nothing to abort.
+    /// Handles FAILOVER ABORT. Returns the error reply if there is nothing to abort.
     pub fn abort_failover(&mut self) -> Result<(), &'static str> {
         if self.failover == Failover::None {
             return Err("ERR No failover in progress.");
@@ -102,7 +103,7 @@ impl Primary {
         self.links.values().find(|link| is_at(link, target))
     }
 
-    /// Gives a failover up.
+    /// Aborts the failover, if any.
     fn end_failover(&mut self, why: &str) {
         match std::mem::take(&mut self.failover) {
             Failover::None => return,
@@ -116,7 +117,7 @@ impl Primary {
         self.actions.push(Action::ResumeWrites);
     }
 
-    /// Writes are held up; all that there are have numbers below this one.
+    /// Records that writes are paused and that all of them are in batches below `below`.
     pub(super) fn writes_paused(&mut self, below: u64, now_ms: u64) {
         if let Failover::WaitForSync { number, .. } = &mut self.failover {
             *number = Some(below);
@@ -124,7 +125,7 @@ impl Primary {
         self.tend_failover(now_ms);
     }
 
-    /// The new primary has answered.
+    /// Handles the target's answer.
     pub(super) fn failover_answered(&mut self, accepted: bool) {
         if !matches!(self.failover, Failover::InProgress { .. }) {
             return;
@@ -137,7 +138,7 @@ impl Primary {
         }
     }
 
-    /// Goes on with a failover if its time is over, or a replica has everything.
+    /// Advances the failover when its deadline passes or a replica has caught up.
     pub(super) fn tend_failover(&mut self, now_ms: u64) {
         let (to, deadline_ms, force, number) = match &self.failover {
             Failover::WaitForSync { to, deadline_ms, force, number } => (to, *deadline_ms, *force, *number),
@@ -158,7 +159,7 @@ impl Primary {
         }
         let wanted = |link: &&Link| to.as_ref().is_none_or(|to| is_at(link, to));
         if !force && !self.links.values().any(|link| wanted(&link)) {
-            // It cannot come back while the failover lasts.
+            // A replica cannot reconnect during the failover.
             return self.end_failover("Replica disconnected");
         }
         if number.is_none_or(|number| self.stream.next_number() < number) {
@@ -172,7 +173,7 @@ impl Primary {
         self.change_places(to, deadline_ms, true, now_ms);
     }
 
-    /// Without a deadline the target has `repl-timeout` to take over.
+    /// Starts the takeover. Without a deadline the target has `repl-timeout` to take over.
     fn change_places(&mut self, to: (String, i64), deadline_ms: Option<u64>, is_synced: bool, now_ms: u64) {
         let deadline_ms = deadline_ms.unwrap_or(now_ms + self.settings.timeout_s * 1000).max(now_ms + MIN_TAKEOVER_MS);
         self.actions.push(Action::FollowTarget { host: to.0.clone(), port: to.1 as u16 });
@@ -184,9 +185,9 @@ impl Primary {
         matches!(self.failover, Failover::InProgress { is_synced: true, .. })
     }
 
-    // The other side
+    // The target's side
 
-    /// Whether a connection asks this node to take over, and what is to be said of that.
+    /// Validates a takeover request. Returns `None` if the handshake is not one.
     pub(super) fn check_takeover(&self, handshake: &ReplicaHandshake) -> Option<Result<(), &'static str>> {
         let args = handshake.request.args();
         if !(args.is(0, "psync") && args.len() > 3 && args.is(3, "failover")) {
@@ -208,7 +209,7 @@ impl Primary {
         })
     }
 
-    /// Lets a connection wait until this node is promoted.
+    /// Requests this node's promotion and parks the connection until it completes.
     pub(super) fn take_over(&mut self, id: LinkId, handshake: ReplicaHandshake) {
         if let Some((before, _)) = self.successor.replace((id, handshake)) {
             self.actions.push(Action::Close { link: before, reason: Reason::Resync });

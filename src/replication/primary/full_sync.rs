@@ -1,4 +1,4 @@
-//! Full resynchronisation: who shares a snapshot, when it is asked for, and how it gets to all of them.
+//! Full resync on the primary: which replicas share a snapshot, when it starts, and how it reaches them.
 
 use bytes::Bytes;
 use tracing::{info, warn};
@@ -13,7 +13,7 @@ use crate::snapshot::assembly::{Delivery, Snapshot, Stage};
 use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
 
 impl Primary {
-    /// Asks for a snapshot if there is somebody to have it, and no reason to wait.
+    /// Requests a snapshot if replicas are waiting and there is no reason to delay.
     pub(super) fn start_snapshot(&mut self, now_ms: u64) {
         if self.snapshot.is_some()
             || self.saving.is_on()
@@ -55,14 +55,14 @@ impl Primary {
         self.actions.push(Action::StartSnapshot { id, format });
     }
 
-    /// The shards have begun.
+    /// Handles the cut: the shards have started the snapshot.
     pub(super) fn cut(&mut self, id: u64, at: CutAt, header: SnapshotHeader, now_ms: u64) {
         if self.snapshot.as_ref().is_none_or(|snapshot| snapshot.id != id) {
-            warn!("A snapshot was cut that nobody has asked for.");
+            warn!("Ignoring the cut of a snapshot that was not requested.");
             return;
         }
         if matches!(self.role, Role::Replica { .. }) && matches!(at, CutAt::Number(_)) {
-            return; // cut as the primary that the node no longer is; it is given up already
+            return; // cut before the node was demoted, and already abandoned
         }
         self.header = header;
         let db = match at {
@@ -74,10 +74,10 @@ impl Primary {
         }
     }
 
-    /// The place of the cut in the stream is known: its replicas are told.
+    /// Starts the transfer once the cut's stream offset is known, and announces it to the replicas.
     pub(super) fn begin_snapshot(&mut self, offset: u64, db: u32, now_ms: u64) {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.stage == Stage::Starting) else {
-            return; // nobody wants it any more
+            return; // no longer needed
         };
         let history = self.stream.history().id();
         snapshot.begin(&self.header, Some(StreamPosition { db: db.into(), replication_id: history, offset }));
@@ -104,7 +104,7 @@ impl Primary {
         }
         self.write_spool();
         if !self.links.values().any(Link::wants_snapshot) {
-            // It was asked for to begin the stream.
+            // The snapshot was requested only to start the stream.
             self.drop_snapshot(now_ms);
         }
     }
@@ -113,7 +113,7 @@ impl Primary {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == chunk.id) else { return };
         match snapshot.stage {
             Stage::Aborting => return,
-            // The shards begin before the number of the cut has come, or all batches before it have.
+            // Chunks can arrive before the cut's number does, or before all earlier batches do.
             Stage::Starting => return snapshot.put_off(chunk),
             Stage::Running | Stage::Whole => {}
         }
@@ -122,7 +122,7 @@ impl Primary {
             info!("Background RDB transfer terminated with success");
         }
         for link in self.links.values_mut() {
-            // Whoever had all there was begins anew to be late.
+            // A replica that had everything so far was not stalling, so its timeout restarts.
             if link.has_snapshot_to() == Some(had) {
                 link.progress_ms = now_ms;
             }
@@ -131,7 +131,7 @@ impl Primary {
         self.snapshot_sent(now_ms);
     }
 
-    /// Replicas have more of the snapshot than before.
+    /// Handles sending progress: grants credit to the shards and finishes complete transfers.
     pub(super) fn snapshot_sent(&mut self, now_ms: u64) {
         let Some(snapshot) = &mut self.snapshot else { return };
         if let Delivery::Direct { .. } = snapshot.delivery {
@@ -150,7 +150,7 @@ impl Primary {
         self.end_snapshot(now_ms);
     }
 
-    /// A replica has all of its snapshot with the mark.
+    /// Handles a replica that has been sent the whole snapshot, including the EOF mark.
     fn snapshot_delivered(&mut self, id: LinkId, now_ms: u64) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let name = link.display();
@@ -166,7 +166,7 @@ impl Primary {
         self.tell_good_replicas(now_ms);
     }
 
-    /// Lets go of a snapshot that all its replicas have.
+    /// Releases a snapshot that all its replicas have received.
     fn end_snapshot(&mut self, now_ms: u64) {
         let Some(snapshot) = &self.snapshot else { return };
         let wanted = match snapshot.delivery {
@@ -182,7 +182,7 @@ impl Primary {
         }
     }
 
-    /// A link has gone: if it was the last that wanted the snapshot, that is of no use any more.
+    /// Handles a closed link: drops the snapshot if no other replica needs it.
     pub(super) fn snapshot_lost(&mut self, now_ms: u64) {
         let Some(snapshot) = &self.snapshot else { return };
         if self.links.values().any(Link::wants_snapshot) {
@@ -194,7 +194,7 @@ impl Primary {
         self.drop_snapshot(now_ms);
     }
 
-    /// Lets go of a snapshot that nobody wants.
+    /// Aborts or releases a snapshot that no replica needs.
     fn drop_snapshot(&mut self, now_ms: u64) {
         let Some(snapshot) = &mut self.snapshot else { return };
         match snapshot.stage {
@@ -211,7 +211,7 @@ impl Primary {
         }
     }
 
-    /// The shards are through with a snapshot that was given up, or have given it up themselves.
+    /// Handles the end of a snapshot that was aborted, either on request or by the shards themselves.
     pub(super) fn snapshot_over(&mut self, id: u64, error: Option<String>, now_ms: u64) {
         let Some(snapshot) = self.snapshot.take_if(|snapshot| snapshot.id == id) else { return };
         self.stream.no_cut();
@@ -238,7 +238,7 @@ impl Primary {
         }
     }
 
-    // By way of a file
+    // Disk-based transfer
 
     fn write_spool(&mut self) {
         let (Some(snapshot), Some(sink)) = (&mut self.snapshot, self.spool_sink) else { return };
@@ -266,7 +266,7 @@ impl Primary {
 
     fn spool_failed(&mut self, error: &str, now_ms: u64) {
         warn!(
-            "Writing the snapshot for replicas to a temporary file failed: {error}. See that 'dir' has room and may be written to."
+            "Writing the snapshot for replicas to a temporary file failed: {error}. Check that 'dir' is writable and has free space."
         );
         let ids: Vec<LinkId> =
             self.links.values().filter(|link| link.phase == Phase::Chosen).map(|link| link.id).collect();
@@ -275,7 +275,7 @@ impl Primary {
         }
     }
 
-    /// The file has all of the snapshot.
+    /// Starts sending the complete spool file to its replicas.
     fn send_spool(&mut self, spool: u64, len: u64, now_ms: u64) {
         let mut readers = 0;
         for link in self.links.values_mut().filter(|link| link.phase == Phase::Chosen) {
@@ -308,7 +308,7 @@ impl Primary {
         self.close(id, Reason::SnapshotFailed, now_ms);
     }
 
-    /// A replica has all of its file: as it knew the length, the stream may follow at once.
+    /// Handles a replica that has been sent its whole file. It knew the length, so the stream can follow at once.
     pub(super) fn file_sent(&mut self, id: LinkId, now_ms: u64) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let Phase::File { spool, .. } = link.phase else { return };
@@ -323,7 +323,7 @@ impl Primary {
         self.tell_good_replicas(now_ms);
     }
 
-    /// A reader of a file is gone; the last one takes the file along.
+    /// Closes the spool file if its last reader has left.
     pub(super) fn spool_left(&mut self, spool: u64) {
         let reads = |link: &Link| matches!(link.phase, Phase::File { spool: of, .. } if of == spool);
         if !self.links.values().any(reads) {

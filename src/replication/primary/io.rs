@@ -1,8 +1,8 @@
-//! What stands between the machine of a primary and its executor: sockets, the shards' messages, the clock.
+//! Connects the primary's state machine to its executor: sockets, shard messages and the clock.
 //!
 //! Invariants
-//! - a link of the machine has exactly one socket here
-//! - every event is followed, in the same tick, by the actions it caused
+//! - Every link of the state machine has exactly one socket here.
+//! - The actions that an event causes are carried out in the same tick.
 
 use std::collections::HashMap;
 use std::os::fd::AsRawFd;
@@ -31,52 +31,52 @@ use crate::shard::{Handover, Hold, Message, ShardIo};
 use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
 use crate::transaction::waiters::Waiter;
 
-/// Where a snapshot was cut, and what is told of the data there.
+/// The position of a snapshot's cut, and metadata about the data set at that point.
 pub struct Cut {
     pub at: CutAt,
     pub header: SnapshotHeader,
-    /// To the data, since the process began.
+    /// The number of changes to the data since the process started.
     pub changes: u64,
 }
 
-/// What happens when a snapshot is cut.
+/// A continuation that runs when a snapshot is cut.
 pub type WhenCut = Box<dyn FnOnce(&mut Replication, &mut ShardIo, Cut)>;
 
-/// Token of the descriptor that tells of files.
+/// The token of the descriptor that signals completions from the spool thread.
 pub const SPOOLS: u32 = 16;
 
-/// Who is told how many replicas have what was written; `None` when the node has become one.
+/// The receiver of a wait's result: the number of acknowledging replicas, or `None` if the node became a replica.
 pub enum Waiting {
-    /// The import of slots, by its task.
+    /// A slot import, identified by its task.
     Migration(u64),
-    /// A client that has said WAIT.
+    /// A client blocked in WAIT.
     Client(Waiter),
-    /// A command that only asks.
+    /// A command that only needs the current count.
     Count(Answer<Option<Acknowledged>>),
-    /// The process, to end.
+    /// A shutdown that waits for replicas.
     Shutdown,
 }
 
-/// The machine with its sockets.
+/// The primary's state machine and its sockets.
 pub struct PrimarySide {
     pub machine: Primary,
     started: Instant,
     sockets: HashMap<SocketId, LinkId>,
     links: HashMap<LinkId, SocketId>,
-    /// By the number that the machine knows them by.
+    /// Pending waits, by the number that the state machine uses for them.
     waiting: HashMap<u64, Waiting>,
     next_wait: u64,
-    /// The snapshot whose cut is still to come, and what becomes of it then if it was given up meanwhile.
+    /// The snapshot whose cut is pending, and its outcome if it was abandoned before the cut arrived.
     to_be_cut: Option<u64>,
     over_with_cut: Option<Option<String>>,
-    /// What happens when the stream of a primary that becomes a replica has ended.
+    /// Runs when the stream of a demoted primary has ended.
     when_demoted: Option<Then>,
-    /// A failover has made this node the replica of the one that is to take over.
+    /// A failover has made this node a replica of its target.
     fails_over: bool,
-    /// What each shard may send more of which snapshot, and has not been told.
+    /// Snapshot credit per shard that has not been sent yet, and the ID of the snapshot that it is for.
     granted: Vec<usize>,
     granted_of: u64,
-    /// Made when the first replica needs a file.
+    /// Created when the first replica needs a file.
     spools: Option<Spools>,
 }
 
@@ -104,7 +104,7 @@ impl PrimarySide {
         self.machine.set_settings(settings(config), now_ms);
     }
 
-    /// Milliseconds since the executor began.
+    /// Milliseconds since the executor started.
     pub(in crate::replication) fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
@@ -129,22 +129,22 @@ fn settings(config: &Config) -> Settings {
     }
 }
 
-/// Lets the node change its role. `reports`: clients that a failover holds up write again then.
+/// Starts a role change. With `reports`, clients paused by a failover resume when it completes.
 fn begin_change(io: &mut ShardIo, target: Option<PrimaryAddress>, reports: bool) {
     io.post(0, Message::order(Order::ChangeRole { target, reports }));
 }
 
 impl Replication {
-    // What comes in
+    // Input
 
-    /// A shard has handed over a connection that wants to be a replica.
+    /// Accepts a replica's connection that a shard has handed over.
     pub fn on_handover(&mut self, io: &mut ShardIo, handover: Handover) {
         let Handover { connection, ends, client_id, name, user, connected_ms, capabilities, request, rest, .. } =
             handover;
         if self.config.repl_disable_tcp_nodelay
             && let Err(error) = net::allow_delay(&connection)
         {
-            warn!("Letting packets to a replica fill up failed: {error}");
+            warn!("Disabling TCP_NODELAY for a replica failed: {error}");
         }
         if capabilities.filtered {
             self.primary.machine.set_libraries(self.shared.library_codes());
@@ -169,18 +169,18 @@ impl Replication {
         }
     }
 
-    /// The writes of a core's tick.
+    /// Handles a shard's batch of writes.
     pub fn on_log(&mut self, io: &mut ShardIo, batch: Box<LogBatch>) {
         self.migrations.on_log(&batch);
         self.tell_primary(io, Event::Log(batch));
     }
 
-    /// As a replica: bytes of the own primary's stream.
+    /// As a replica: passes on bytes of the upstream primary's stream.
     pub fn on_stream(&mut self, io: &mut ShardIo, bytes: &[u8]) {
         self.tell_primary(io, Event::Stream(bytes));
     }
 
-    /// A part of a snapshot.
+    /// Routes a snapshot chunk to the file or to the replicas.
     pub fn on_chunk(&mut self, io: &mut ShardIo, chunk: Box<Chunk>) {
         if self.files.saves(chunk.id) {
             return self.save_chunk(io, *chunk);
@@ -188,7 +188,7 @@ impl Replication {
         self.tell_primary(io, Event::Chunk(chunk));
     }
 
-    /// Takes an event of a replica's socket; only for one that [`PrimarySide::has`].
+    /// Handles an event on a replica's socket. [`PrimarySide::has`] must be true for the socket.
     pub fn on_replica_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
             SocketEvent::Received { socket, data } => {
@@ -227,12 +227,13 @@ impl Replication {
         self.tell_primary(io, Event::Closed { link });
     }
 
-    /// Ten times a second.
+    /// Runs the primary's periodic work, ten times per second.
     pub fn tend_primary(&mut self, io: &mut ShardIo) {
         self.tell_primary(io, Event::Tick);
     }
 
-    /// Somebody waits for so many replicas, or for all that follow, to have what was written, and hears of it. The number to call it off with.
+    /// Starts a wait until `replicas` replicas, or all if `None`, have the target writes. The result goes to `waiting`.
+    /// Returns the number with which to cancel the wait.
     pub fn wait_for(
         &mut self,
         io: &mut ShardIo,
@@ -250,18 +251,18 @@ impl Replication {
         who
     }
 
-    /// Whether [`Replication::wait_for`] has still to answer.
+    /// Whether a wait from [`Replication::wait_for`] is still pending.
     pub fn is_waiting(&self, who: u64) -> bool {
         self.primary.waiting.contains_key(&who)
     }
 
-    /// A client no longer waits.
+    /// Cancels a wait.
     pub fn wait_over(&mut self, io: &mut ShardIo, who: u64) {
         self.primary.waiting.remove(&who);
         self.tell_primary(io, Event::WaitOver { who });
     }
 
-    /// Closes the links of these clients (CLIENT KILL); how many there were.
+    /// CLIENT KILL: closes the links of these clients and returns their number.
     pub fn kill_replicas(&mut self, io: &mut ShardIo, clients: &[u64]) -> usize {
         let now_ms = self.primary.now_ms();
         let killed = clients.iter().filter(|id| self.primary.machine.kill(**id, now_ms)).count();
@@ -269,14 +270,14 @@ impl Replication {
         killed
     }
 
-    /// Lets the machine know of an event, and does what it says.
+    /// Passes an event to the state machine and carries out the resulting actions.
     pub fn tell_primary(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.handle(event, now_ms);
         self.act(io);
     }
 
-    /// Makes the sends of this tick.
+    /// Issues the sends of this tick.
     pub fn flush_primary(&mut self, io: &mut ShardIo) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.flush(now_ms);
@@ -288,7 +289,7 @@ impl Replication {
         self.grant(io);
     }
 
-    /// Adds what is known of replicas to the status.
+    /// Adds the stream, the backlog and the replicas to `status`.
     pub fn describe_primary(&self, status: &mut Status) {
         let machine = &self.primary.machine;
         let history = machine.stream().history();
@@ -307,7 +308,7 @@ impl Replication {
         status.replicas_bytes = machine.replicas_bytes();
     }
 
-    // What goes out
+    // Output
 
     pub(in crate::replication) fn act(&mut self, io: &mut ShardIo) {
         for action in self.primary.machine.take_actions() {
@@ -382,7 +383,7 @@ impl Replication {
         }
     }
 
-    /// Lets clients write again after a failover, unless another one has begun.
+    /// Resumes client writes after a failover, unless another failover has begun.
     pub(in crate::replication) fn end_hold(&mut self, io: &mut ShardIo) {
         if self.primary.machine.failover_status() != Failover::None {
             return;
@@ -391,13 +392,13 @@ impl Replication {
         self.barrier(io, BarrierWork::HoldWrites { why: Hold::Failover, hold: false }, Box::new(|_, _, _| ()));
     }
 
-    /// The node is to be a replica: when all batches below `number` are in the stream, which ends there, `then` runs.
+    /// Demotes the node. Its stream ends once all batches below `number` are merged, and then `then` runs.
     pub fn end_stream(&mut self, io: &mut ShardIo, number: u64, then: Then) {
         self.primary.when_demoted = Some(then);
         self.tell_primary(io, Event::Demoted { number });
     }
 
-    /// FAILOVER; the error reply where it cannot be.
+    /// Starts a FAILOVER, or returns the error reply.
     pub fn fail_over(&mut self, io: &mut ShardIo, request: FailoverRequest) -> Result<(), &'static str> {
         let now_ms = self.primary.now_ms();
         let result = self.primary.machine.fail_over(request, now_ms);
@@ -405,7 +406,7 @@ impl Replication {
         result
     }
 
-    /// FAILOVER ABORT; the error reply if there is nothing to abort.
+    /// Handles FAILOVER ABORT. Returns the error reply if there is nothing to abort.
     pub fn abort_failover(&mut self, io: &mut ShardIo) -> Result<(), &'static str> {
         let result = self.primary.machine.abort_failover();
         self.act(io);
@@ -417,7 +418,7 @@ impl Replication {
         self.primary.fails_over
     }
 
-    /// Lets all shards begin a snapshot for replicas.
+    /// Starts a snapshot for replicas on all shards.
     fn start_snapshot(&mut self, io: &mut ShardIo, id: u64, format: SnapshotFormat) {
         self.primary.to_be_cut = Some(id);
         let then = move |replication: &mut Replication, io: &mut ShardIo, cut: Cut| {
@@ -430,8 +431,8 @@ impl Replication {
         self.take_snapshot(io, id, format, true, Box::new(then));
     }
 
-    /// Lets all shards begin a snapshot at one moment, and with `logs` log from there on. On a replica, that is a moment at which the stream of the own
-    /// primary stands still, with everything applied.
+    /// Starts a snapshot on all shards at one logical moment. With `logs`, the shards log writes from then on. A
+    /// replica first pauses its primary's stream and waits until everything is applied.
     pub(in crate::replication) fn take_snapshot(
         &mut self,
         io: &mut ShardIo,
@@ -472,7 +473,7 @@ impl Replication {
         self.barrier(io, begin, Box::new(after));
     }
 
-    /// Lets the shards give a snapshot up. One that has not begun does not begin then, but its cut still comes.
+    /// Aborts a snapshot on all shards. One that has not started never starts, but its cut is still reported.
     fn abort_snapshot(&mut self, io: &mut ShardIo, id: u64, error: Option<String>) {
         self.order_all(io, || Order::AbortSnapshot { id });
         if self.primary.to_be_cut == Some(id) {
@@ -482,7 +483,7 @@ impl Replication {
         }
     }
 
-    /// A core could not go on with a snapshot.
+    /// Handles a shard's report that it cannot continue a snapshot.
     pub fn on_snapshot_failed(&mut self, io: &mut ShardIo, id: u64, error: String) {
         if self.files.saves(id) {
             return self.saving_failed(io, &error);
@@ -490,7 +491,7 @@ impl Replication {
         self.abort_snapshot(io, id, Some(error));
     }
 
-    /// A shard may send so many bytes more of a snapshot. It is told at the end of the tick.
+    /// Grants a shard credit for `bytes` more bytes of a snapshot. The grant is sent at the end of the tick.
     pub(in crate::replication) fn grant_snapshot(&mut self, io: &mut ShardIo, id: u64, shard: usize, bytes: usize) {
         if self.primary.granted_of != id {
             self.grant(io);
@@ -500,7 +501,7 @@ impl Replication {
         self.primary.granted[shard] += bytes;
     }
 
-    /// Lets the shards know what they may send more, once a tick.
+    /// Sends the accumulated snapshot credit to the shards, once per tick.
     fn grant(&mut self, io: &mut ShardIo) {
         let id = self.primary.granted_of;
         for (shard, granted) in self.primary.granted.iter_mut().enumerate() {
@@ -537,7 +538,7 @@ impl Replication {
         }
     }
 
-    /// Something was done to a file.
+    /// Handles completions from the spool threads.
     pub fn on_spools(&mut self, io: &mut ShardIo) {
         let Some(spools) = &mut self.primary.spools else { return };
         for done in spools.done() {

@@ -1,4 +1,4 @@
-//! A connection asks to be a replica: PSYNC and SYNC.
+//! Handles PSYNC and SYNC: admits a connection as a replica, with a partial or a full resync.
 
 use tracing::{info, warn};
 
@@ -12,11 +12,11 @@ use crate::snapshot::SnapshotHeader;
 use crate::snapshot::assembly::empty_rdb;
 use crate::types::numbers::parse_i64;
 
-/// What a connection asks for.
+/// The kind of sync that a connection requests.
 enum Request {
     /// A snapshot.
     Sync,
-    /// The stream from byte `offset` of history `id` on, or a snapshot.
+    /// The stream from byte `offset` of history `id`, or failing that a snapshot.
     Psync { id: Vec<u8>, offset: i64 },
 }
 
@@ -31,7 +31,7 @@ impl Primary {
             _ => self.read_request(&handshake),
         };
         let old = matches!(request, Ok(Request::Sync));
-        // What it asks for is read: the link may last for long, and so would the bytes.
+        // Free the parsed request, which would otherwise live as long as the link.
         let handshake = ReplicaHandshake { request: OwnedArgs::default(), ..handshake };
         let mut link = Link::new(id, handshake, old, now_ms);
         match request {
@@ -84,7 +84,7 @@ impl Primary {
             }
         }
         self.counters.sync_full += 1;
-        // One that wants the stream as well waits for a cut if there is none yet.
+        // A filtered replica that also wants the stream must wait for a cut if there is no backlog yet.
         if link.handshake.capabilities.filtered
             && (link.handshake.capabilities.rdb_only || self.stream.backlog().is_some())
         {
@@ -94,7 +94,7 @@ impl Primary {
         }
     }
 
-    /// Lets a replica go on from where it is.
+    /// Accepts a partial resync from `position`.
     fn go_on(&mut self, link: &mut Link, position: u64) {
         link.phase = Phase::Online;
         link.position = Some(position);
@@ -112,12 +112,12 @@ impl Primary {
         );
     }
 
-    /// What a replica gets that wants only functions.
+    /// Sets the function libraries for a replica that requests only functions.
     pub fn set_libraries(&mut self, libraries: Vec<bytes::Bytes>) {
         self.header.libraries = libraries;
     }
 
-    /// A replica that wants no keys needs no snapshot for that.
+    /// Sends an empty RDB file to a replica that wants no keys, without taking a snapshot.
     fn send_empty(&mut self, link: &mut Link) {
         let offset = self.stream.offset();
         let id = self.stream.history().id();
@@ -163,7 +163,7 @@ impl Primary {
     }
 }
 
-/// Sends a snapshot without data, of that place in the stream.
+/// Sends a snapshot without keys for the given stream position.
 pub(super) fn reply_empty(link: &mut Link, header: &SnapshotHeader, replication_id: &str, offset: u64) {
     let mark = random_hex();
     link.reply(&format!("$EOF:{mark}\r\n"));

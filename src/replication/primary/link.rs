@@ -1,9 +1,11 @@
-//! One connection to a replica: where it stands, what it is to be sent, and what it says.
+//! The primary's connection to one replica: its phase, its output, and the parsing of its input.
 //!
 //! Invariants
-//! - one [`Action::Send`](super::Action::Send) is under way at a time; the next is made when all of it has left
-//! - what is sent is, in this order: replies to its request, the snapshot, and the stream from the cut (or from where it was) on without a gap
-//! - a replica in the stream says nothing but REPLCONF ACK and newlines; whoever makes us reply is no replica and is cut off, as in Redis
+//! - One [`Action::Send`](super::Action::Send) is in flight at a time.
+//! - The output is, in order: replies to the request, the snapshot, and the stream without a gap from the cut or the
+//!   resume offset.
+//! - An online replica sends only REPLCONF ACK and newlines. A command that would need a reply closes the link, as in
+//!   Redis.
 
 use super::{LinkId, ReplicaHandshake};
 use crate::journal::stream::Stream;
@@ -13,36 +15,37 @@ use crate::resp::{Args, Out};
 use crate::snapshot::assembly::Snapshot;
 use crate::types::numbers::parse_i64;
 
-/// Bytes of one send: enough to keep a socket busy, little enough to see how a slow replica gets on.
+/// The maximum size of one send: enough to keep a socket busy, yet small enough to observe a slow replica's progress.
 const SEND_BYTES: usize = 512 << 10;
 
-/// What a replica may send in one command. Its commands are short.
+/// Parser limits for a replica's commands, which are always short.
 const LIMITS: Limits =
     Limits { max_bulk_bytes: 8 << 10, max_inline_bytes: 16 << 10, max_multibulk: 32, authenticated: true };
 
-/// Bytes that a replica may send in one go before they are read; more cannot be one command.
+/// The most unparsed input that is buffered. No valid command is longer.
 const MAX_INPUT_BYTES: usize = 512 << 10;
 
-/// Where a replica stands.
+/// A replica's progress through synchronisation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// For the next snapshot.
+    /// Waiting for the next snapshot.
     Waiting { since_ms: u64 },
-    /// Its snapshot is asked for, or goes to a file first.
+    /// Its snapshot has been requested, or is being written to a file first.
     Chosen,
-    /// It gets a snapshot as that is made; so many bytes of it were taken to be sent.
+    /// Receiving a snapshot as it is produced; `taken` bytes have been queued for sending.
     Snapshot { taken: u64 },
-    /// It gets a snapshot from a file.
+    /// Receiving a snapshot from a file.
     File { spool: u64, taken: u64, len: u64, asked: bool },
-    /// It has all of a snapshot that ends with a mark. It will say when it has found the mark: nothing may follow before.
+    /// A snapshot with an EOF mark has been sent. Nothing may follow until the replica acknowledges, which shows that
+    /// it found the mark.
     Loading,
-    /// In the stream.
+    /// Receiving the stream.
     Online,
-    /// It is closed when the last reply to it has left.
+    /// The link closes once its last reply has been sent.
     Leaving,
 }
 
-/// What is under way to it.
+/// The content of the send in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Replies,
@@ -56,20 +59,20 @@ struct Flight {
     left: usize,
 }
 
-/// What a replica has said.
+/// A message received from a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// A newline: it is busy, and there.
+    /// A newline: the replica is alive but busy.
     Alive,
     Ack {
         offset: u64,
         fsynced: Option<u64>,
     },
-    /// What needs no answer.
+    /// A command that is ignored.
     Nothing,
-    /// Something that a replica does not say; the command's name.
+    /// The name of a command that a replica must not send.
     Rogue(String),
-    /// No protocol at all.
+    /// A protocol error.
     Broken(String),
 }
 
@@ -77,24 +80,25 @@ pub struct Link {
     pub id: LinkId,
     pub handshake: ReplicaHandshake,
     pub phase: Phase,
-    /// It came with SYNC: it may not know of acknowledgements.
+    /// The replica used SYNC, so it may never send acknowledgements.
     pub old: bool,
-    /// Up to where the stream was taken to be sent; what follows is kept for it. `None` before the cut.
+    /// The offset up to which the stream has been queued for sending. The backlog keeps everything after it. `None`
+    /// before the cut.
     pub position: Option<u64>,
     pub ack: u64,
     pub fsynced: u64,
-    /// When it last said anything of its state.
+    /// The time of the last acknowledgement or newline.
     pub ack_ms: u64,
-    /// When something of a snapshot last left to it.
+    /// The time when snapshot bytes were last sent.
     pub progress_ms: u64,
-    /// Since when it is above the soft limit.
+    /// The time when the output first exceeded the soft limit.
     pub soft_since_ms: Option<u64>,
-    /// The last time anything came or went.
+    /// The time of the last I/O in either direction.
     pub active_ms: u64,
-    /// All that has left to it.
+    /// The total number of bytes sent.
     sent_bytes: u64,
     replies: Vec<u8>,
-    /// Bytes of its file, read and not sent.
+    /// Bytes read from the spool file and not yet sent.
     file_part: Option<bytes::Bytes>,
     flight: Option<Flight>,
     parser: Parser,
@@ -124,7 +128,7 @@ impl Link {
         }
     }
 
-    /// How log lines call it.
+    /// Returns the replica's name for log lines.
     pub fn display(&self) -> String {
         match (self.ip(), self.handshake.capabilities.listening_port) {
             (None, _) => format!("client id #{}", self.id),
@@ -134,7 +138,7 @@ impl Link {
         }
     }
 
-    /// As it has announced itself, or where it comes from.
+    /// Returns the announced IP address, or else the peer's.
     pub fn ip(&self) -> Option<String> {
         let announced = &self.handshake.capabilities.ip_address;
         if !announced.is_empty() {
@@ -143,17 +147,17 @@ impl Link {
         self.handshake.peer.map(|peer| peer.ip().to_string())
     }
 
-    /// Whether it counts as a replica that follows, as Redis has it.
+    /// Whether the replica counts as online, by Redis's definition.
     pub fn is_online(&self) -> bool {
         matches!(self.phase, Phase::Online | Phase::Loading)
     }
 
-    /// Seconds since it last acknowledged.
+    /// Returns the seconds since the last acknowledgement.
     pub fn lag_s(&self, now_ms: u64) -> u64 {
         if self.is_online() { now_ms.saturating_sub(self.ack_ms) / 1000 } else { 0 }
     }
 
-    /// Bytes of the stream that have not left to it.
+    /// Returns the number of stream bytes not yet sent to the replica.
     pub fn pending(&self, end: u64) -> u64 {
         let in_flight = self.flight.filter(|flight| flight.kind == Kind::Stream).map_or(0, |flight| flight.left);
         self.position.map_or(0, |position| end - position) + in_flight as u64
@@ -183,9 +187,9 @@ impl Link {
         }
     }
 
-    // Out
+    // Output
 
-    /// Says something to it, before anything else that is not yet under way.
+    /// Queues a reply, ahead of any other output that is not yet in flight.
     pub fn reply(&mut self, text: &str) {
         self.replies.extend_from_slice(text.as_bytes());
     }
@@ -194,24 +198,24 @@ impl Link {
         self.replies.extend_from_slice(bytes);
     }
 
-    /// A sign of life while it waits. Nothing, if even the last one has not left.
+    /// Queues a keepalive newline for a waiting replica, unless earlier output is still pending.
     pub fn keep_alive(&mut self) {
         if self.flight.is_none() && self.replies.is_empty() {
             self.reply("\n");
         }
     }
 
-    /// Whether all that was said to it has left.
+    /// Whether all replies have been sent and no send is in flight.
     pub fn is_silent(&self) -> bool {
         self.flight.is_none() && self.replies.is_empty()
     }
 
-    /// Whether something is on its way to it.
+    /// Whether a send is in flight.
     pub fn is_sending(&self) -> bool {
         self.flight.is_some()
     }
 
-    /// What was asked for of its file.
+    /// Stores the requested part of the spool file.
     pub fn file_part(&mut self, part: bytes::Bytes) {
         if let Phase::File { asked, .. } = &mut self.phase {
             *asked = false;
@@ -219,7 +223,7 @@ impl Link {
         }
     }
 
-    /// Where in its file the next part to be read begins, and how long it is.
+    /// Returns the offset and length of the next spool read, if one is needed, and marks it as requested.
     pub fn wants_file(&mut self) -> Option<(u64, usize)> {
         let Phase::File { taken, len, asked, .. } = &mut self.phase else { return None };
         if *asked || self.file_part.is_some() || taken == len {
@@ -229,7 +233,8 @@ impl Link {
         Some((*taken, (*len - *taken).min(SEND_BYTES as u64) as usize))
     }
 
-    /// Fills `out` with what is to be sent next, of the stream up to `sendable`; leaves it empty if there is nothing, or the last has not left.
+    /// Fills `out` with the next output, taking the stream only up to `sendable`. Leaves it empty if there is nothing
+    /// to send or a send is in flight.
     pub fn take(&mut self, stream: &Stream, sendable: u64, snapshot: Option<&Snapshot>, out: &mut Out) {
         if self.flight.is_some() {
             return;
@@ -263,8 +268,8 @@ impl Link {
                 if let (Some(position), Some(backlog)) = (&mut self.position, stream.bytes())
                     && *position < backlog.end().min(sendable)
                 {
-                    let most = (sendable - *position).min(SEND_BYTES as u64) as usize;
-                    *position += backlog.read(*position, most, out) as u64;
+                    let max_bytes = (sendable - *position).min(SEND_BYTES as u64) as usize;
+                    *position += backlog.read(*position, max_bytes, out) as u64;
                 }
                 Kind::Stream
             }
@@ -272,7 +277,7 @@ impl Link {
         }
     }
 
-    /// Takes account of bytes that have left.
+    /// Records that `bytes` bytes have been sent.
     pub fn sent(&mut self, bytes: usize, now_ms: u64) {
         self.active_ms = now_ms;
         self.sent_bytes += bytes as u64;
@@ -287,27 +292,27 @@ impl Link {
         }
     }
 
-    /// Whether a snapshot is made for it.
+    /// Whether the replica depends on the current snapshot.
     pub fn wants_snapshot(&self) -> bool {
         matches!(self.phase, Phase::Chosen | Phase::Snapshot { .. })
     }
 
-    /// How far it has a snapshot that is sent as it is made.
+    /// Returns how many bytes of a diskless snapshot have been sent.
     pub fn has_snapshot_to(&self) -> Option<u64> {
         let Phase::Snapshot { taken } = self.phase else { return None };
         let in_flight = self.flight.filter(|flight| flight.kind == Kind::Snapshot).map_or(0, |flight| flight.left);
         Some(taken - in_flight as u64)
     }
 
-    /// Whether it has all of its file.
+    /// Whether the whole spool file has been sent.
     pub fn has_file(&self) -> bool {
         matches!(self.phase, Phase::File { taken, len, .. } if taken == len) && self.is_silent()
     }
 
-    // In
+    // Input
 
-    /// Takes bytes from it, and gives what they say to `hear` until that returns false.
-    pub fn received(&mut self, bytes: &[u8], now_ms: u64, mut hear: impl FnMut(&mut Link, Said) -> bool) {
+    /// Parses received bytes and passes each message to `on_command` until it returns false.
+    pub fn received(&mut self, bytes: &[u8], now_ms: u64, mut on_command: impl FnMut(&mut Link, Said) -> bool) {
         self.active_ms = now_ms;
         self.input.extend_from_slice(bytes);
         let input = std::mem::take(&mut self.input);
@@ -317,12 +322,12 @@ impl Link {
                 Ok(Parsed::Nothing { consumed }) => (consumed, Said::Alive),
                 Ok(Parsed::Command { consumed }) => (consumed, said(&self.parser.args(&input[at..]))),
                 Ok(Parsed::Incomplete) if input.len() - at <= MAX_INPUT_BYTES => break,
-                Ok(Parsed::Incomplete | Parsed::Large { .. }) => (0, Said::Broken("too long a command".into())),
+                Ok(Parsed::Incomplete | Parsed::Large { .. }) => (0, Said::Broken("command too long".into())),
                 Err(error) => (0, Said::Broken(error.to_string())),
             };
             at += consumed;
             let over = matches!(said, Said::Broken(_));
-            if !hear(self, said) || over {
+            if !on_command(self, said) || over {
                 return;
             }
         }
@@ -331,10 +336,10 @@ impl Link {
     }
 }
 
-/// What a command of a replica says.
+/// Classifies a replica's command.
 fn said(args: &Args<'_>) -> Said {
     if args.is(0, "sync") || args.is(0, "psync") {
-        return Said::Nothing; // as in Redis, whoever is a replica already
+        return Said::Nothing; // Redis also ignores these from an existing replica
     }
     let rogue = || Said::Rogue(String::from_utf8_lossy(&args.get(0)[..args.get(0).len().min(64)]).into_owned());
     if !args.is(0, "replconf") || args.len() < 3 || args.len().is_multiple_of(2) {

@@ -1,16 +1,17 @@
-//! Being a primary: all links to replicas, as a machine that knows no sockets and no clock.
+//! The primary's side of replication: a state machine for all links to replicas, without sockets or a clock.
 //!
-//! Events go in with the time, actions come out; [`io`] is what stands between it and the executor. After the events of a tick comes one
-//! [`Primary::flush`], which makes the sends.
+//! Events go in with the time, and actions come out; [`io`] connects it to the executor. After the events of a tick,
+//! one [`Primary::flush`] issues the sends.
 //!
-//! Guarantees
-//! - a replica that was accepted gets either the stream from where it was, or a whole snapshot and the stream from its cut on; never a gap
-//! - the stream is the same for all replicas, byte for byte, and so are its offsets
-//! - a replica that cannot keep up costs memory up to its output buffer limit, and then its connection; the shards wait for no replica, except
-//!   with the next part of a snapshot
-//! - a replica of this node that is itself a replica gets its primary's stream verbatim
+//! Invariants
+//! - An accepted replica gets either the stream from its own offset, or a whole snapshot and the stream from its cut.
+//!   There is never a gap.
+//! - All replicas get the same stream bytes and offsets.
+//! - A slow replica uses memory up to its output buffer limit and is then disconnected. Shards wait for a replica only
+//!   before producing the next part of a snapshot.
+//! - If this node is itself a replica, its replicas get the upstream primary's stream verbatim.
 //!
-//! Behaviour, names and texts are those of Redis 7.2's replication.
+//! Behaviour, names and texts follow Redis 7.2's replication.
 
 mod event;
 mod failover;
@@ -46,21 +47,21 @@ use crate::snapshot::assembly::{Sink, Snapshot};
 /// A ping in the stream.
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
-/// A demand in the stream to acknowledge at once.
+/// A request in the stream for an immediate acknowledgement.
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
-/// How often those that wait get a sign of life.
+/// The interval between keepalive newlines to waiting replicas.
 const KEEP_ALIVE_MS: u64 = 1000;
 
-/// What this node is.
+/// This node's replication role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Primary,
-    /// To be a replica, when all batches below the number are merged.
+    /// Becoming a replica once all batches below `number` are merged.
     Leaving {
         number: u64,
     },
-    /// A replica, and whether its own primary is there.
+    /// A replica; `up` is whether the link to its own primary is up.
     Replica {
         up: bool,
     },
@@ -75,32 +76,32 @@ pub struct Primary {
     file_follower: Option<Follower>,
     links: BTreeMap<LinkId, Link>,
     snapshot: Option<Snapshot>,
-    /// Its sink, if it goes by way of a temporary file.
+    /// The snapshot's sink, if it goes through a spool file.
     spool_sink: Option<Sink>,
-    /// The cut of the snapshot, while batches before it are missing.
+    /// The snapshot's header, kept while batches before the cut are missing.
     header: SnapshotHeader,
     next_snapshot: u64,
     waits: Waits,
     /// The next flush asks the replicas to acknowledge.
     wants_acks: bool,
     counters: Counters,
-    /// Since when there are no replicas.
+    /// The time since which there have been no replicas.
     alone_since_ms: u64,
     pinged_ms: u64,
     kept_alive_ms: u64,
-    /// What was last said of [`Action::GoodReplicas`].
+    /// The count last reported with [`Action::GoodReplicas`].
     good_replicas: usize,
     /// The shards are turning their logs off.
     turning_off: bool,
-    /// A snapshot for a file is being made.
+    /// The state of the snapshot for a file, if any.
     saving: saving::Saving,
     /// See [`Primary::saved_to`].
     file_counts: bool,
-    /// The end of what replicas may be sent of the stream.
+    /// The offset up to which the stream may be sent to replicas.
     sendable: u64,
-    /// Nothing more is to be added to the stream: the node ends.
+    /// The node is shutting down, so nothing more is added to the stream.
     ends: bool,
-    /// Nothing is to be added for now: a replica is to reach the end of the stream, for a failover in a cluster.
+    /// Nothing is added to the stream for now, so that a replica can reach its end for a cluster failover.
     pub is_paused: bool,
     failover: Failover,
     successor: Option<Successor>,
@@ -109,7 +110,7 @@ pub struct Primary {
 }
 
 impl Primary {
-    /// A primary without replicas, whose history has this ID.
+    /// Creates a primary without replicas, with replication ID `id`.
     pub fn new(id: String, settings: Settings, now_ms: u64) -> Primary {
         Primary {
             stream: Stream::new(id, settings.backlog_bytes),
@@ -142,20 +143,20 @@ impl Primary {
         }
     }
 
-    /// Takes over a changed configuration.
+    /// Applies changed settings.
     pub fn set_settings(&mut self, settings: Settings, now_ms: u64) {
         self.stream.set_backlog_bytes(settings.backlog_bytes);
         self.settings = settings;
-        // Whoever has changed what a good replica is may write by that at once.
+        // A new `min-replicas-max-lag` must apply to the very next write.
         self.tell_good_replicas(now_ms);
     }
 
-    /// What is to be done. To be asked for after each [`Primary::handle`] and [`Primary::flush`].
+    /// Returns the pending actions. Call it after each [`Primary::handle`] and [`Primary::flush`].
     pub fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Memory of a send that has left, to be used again.
+    /// Keeps the buffer of a completed send for reuse.
     pub fn recycle(&mut self, mut out: Out) {
         const KEPT: usize = 16;
         const KEPT_BYTES: usize = 1 << 20;
@@ -191,19 +192,19 @@ impl Primary {
             .collect()
     }
 
-    /// Memory of stream that replicas have not taken, beyond what the backlog keeps anyway.
+    /// Returns the memory held for lagging replicas beyond the configured backlog size.
     pub fn replicas_bytes(&self) -> usize {
         self.stream.bytes().map_or(0, |backlog| backlog.memory().saturating_sub(backlog.size() as usize))
     }
 
-    /// Closes a link (CLIENT KILL); whether there is one.
+    /// CLIENT KILL: closes a link and returns whether it existed.
     pub fn kill(&mut self, id: LinkId, now_ms: u64) -> bool {
         let there = self.links.contains_key(&id);
         self.close(id, Reason::Killed, now_ms);
         there
     }
 
-    /// Takes account of an event.
+    /// Handles one event.
     pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
         match event {
             Event::Joined { link, handshake } => self.join(link, *handshake, now_ms),
@@ -234,7 +235,7 @@ impl Primary {
             }
             Event::Continued { id, offset } => {
                 if self.stream.follow(&id, offset) {
-                    // They learn the new ID when they come back, which costs them nothing but that.
+                    // Replicas learn the new ID when they reconnect, which needs only a partial resync.
                     self.drop_all(Reason::Resync, now_ms);
                 }
             }
@@ -244,7 +245,7 @@ impl Primary {
         }
     }
 
-    /// Makes the sends, after the events of a tick.
+    /// Issues the sends, after the events of a tick.
     pub fn flush(&mut self, now_ms: u64) {
         if self.may_add_to_stream() && std::mem::take(&mut self.wants_acks) {
             self.stream.append(GETACK);
@@ -293,7 +294,7 @@ impl Primary {
 
     fn demote(&mut self, number: u64, now_ms: u64) {
         self.role = Role::Leaving { number };
-        // They come back when it is known what this node's data are.
+        // Replicas that are still syncing must retry once this node's data is settled.
         self.drop_joining(now_ms);
         for who in self.waits.clear() {
             self.actions.push(Action::Answer { who, acknowledged: None });
@@ -323,7 +324,7 @@ impl Primary {
         self.drop_all(Reason::Resync, now_ms);
         self.alone_since_ms = now_ms;
         if let Some((link, mut handshake)) = self.successor.take() {
-            // It has what it asked for, and is a replica like others from here on.
+            // The promotion is done, so drop the FAILOVER argument and admit it as an ordinary replica.
             handshake.request = handshake.request.args().iter_from(0).take(3).collect();
             self.join(link, handshake, now_ms);
         }
@@ -384,12 +385,12 @@ impl Primary {
         }
     }
 
-    /// How log lines call a link.
+    /// Returns a link's name for log lines.
     pub fn display(&self, id: LinkId) -> String {
         self.links.get(&id).map_or_else(|| format!("client id #{id}"), Link::display)
     }
 
-    /// Ends a link from here.
+    /// Closes a link from this side.
     pub(super) fn close(&mut self, id: LinkId, reason: Reason, now_ms: u64) {
         if self.links.contains_key(&id) {
             self.actions.push(Action::Close { link: id, reason });
@@ -397,7 +398,7 @@ impl Primary {
         }
     }
 
-    /// Takes account of the end of a link.
+    /// Cleans up after a link has closed.
     fn lost(&mut self, id: LinkId, now_ms: u64) {
         self.successor.take_if(|(successor, _)| *successor == id);
         let Some(link) = self.links.remove(&id) else { return };
@@ -410,7 +411,7 @@ impl Primary {
         }
         self.snapshot_lost(now_ms);
         self.tell_good_replicas(now_ms);
-        // Somebody may wait for all the others, who have it already.
+        // A wait for all replicas may be satisfied by the remaining ones.
         self.answer_waits();
     }
 
@@ -420,7 +421,7 @@ impl Primary {
         }
     }
 
-    /// Closes the links that have no place in the stream yet.
+    /// Closes the links that are not online yet.
     fn drop_joining(&mut self, now_ms: u64) {
         let apart = self.links.values().filter(|link| !link.is_online()).map(|link| link.id);
         for id in apart.collect::<Vec<_>>() {
@@ -447,13 +448,14 @@ impl Primary {
         self.tell_good_replicas(now_ms);
     }
 
-    /// Whether PING and GETACK may be sent. They would move the end of the stream that a replica is to reach for a failover.
+    /// Whether PING and GETACK may be appended. During a failover they would move the offset that a replica must reach.
     fn may_add_to_stream(&self) -> bool {
         let stands_still = self.failover != Failover::None || self.is_paused || self.ends;
         self.role == Role::Primary && !stands_still && !self.links.is_empty()
     }
 
-    /// Signs of life for those that wait. Nobody who is in the stream gets any: there every byte counts.
+    /// Sends keepalive newlines to waiting replicas. Online replicas get none, because every byte counts towards their
+    /// offset.
     fn keep_alive(&mut self) {
         for link in self.links.values_mut() {
             if matches!(link.phase, Phase::Waiting { .. } | Phase::Chosen) {

@@ -1,4 +1,4 @@
-//! `client-output-buffer-limit replica`: a replica that does not keep up with the stream costs memory up to there, and then its connection.
+//! Enforces `client-output-buffer-limit replica`: disconnects a replica that lags too far.
 
 use tracing::warn;
 
@@ -8,7 +8,7 @@ impl Primary {
     pub(super) fn check_output_limits(&mut self, now_ms: u64) {
         let limit = self.settings.output_limit;
         let end = self.stream.offset();
-        // A limit below the backlog would cut off a replica right after it was let in again.
+        // A limit below the backlog size would disconnect a replica right after its partial resync.
         let hard = limit.hard_bytes.max(self.settings.backlog_bytes);
         let mut over = Vec::new();
         for link in self.links.values_mut() {
@@ -25,7 +25,7 @@ impl Primary {
         }
         for (id, pending) in over {
             warn!(
-                "Client {} closed for overcoming of output buffer limits: {pending} bytes of the replication stream wait for it.",
+                "Client {} closed for overcoming of output buffer limits: {pending} bytes of the replication stream are pending.",
                 self.display(id)
             );
             self.counters.output_limit_disconnections += 1;

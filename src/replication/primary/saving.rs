@@ -1,14 +1,15 @@
-//! Snapshots for files, which share the cores' one snapshot at a time, and the stream, with those for replicas.
+//! Coordinates snapshots for files with those for replicas. They share the stream, and the shards run one snapshot at a
+//! time.
 
 use super::{Action, Primary, Role};
 use crate::journal::stream::CutAt;
 
-/// The snapshot for a file that is being made, if one is.
+/// The state of the snapshot for a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Saving {
     #[default]
     No,
-    /// Its place in the stream is to be known, and is not yet.
+    /// Its stream offset is needed and not known yet.
     AwaitsCut,
     Runs,
 }
@@ -24,13 +25,13 @@ impl Saving {
 }
 
 impl Primary {
-    /// Whether a snapshot for a file can begin now. If not, [`Action::MaySave`] tells when.
+    /// Whether a snapshot for a file can start. If not, [`Action::MaySave`] reports when it can.
     pub fn may_save(&self) -> bool {
         let is_leaving = matches!(self.role, Role::Leaving { .. });
         self.snapshot.is_none() && !self.saving.is_on() && !self.turning_off && !is_leaving
     }
 
-    /// Begins one, and gives its number among all snapshots. With `in_stream` its place in the stream will be known.
+    /// Registers a snapshot for a file and returns its ID. With `in_stream`, its stream offset will be determined.
     pub fn begin_saving(&mut self, in_stream: bool) -> u64 {
         debug_assert!(self.may_save());
         self.saving = if in_stream { Saving::AwaitsCut } else { Saving::Runs };
@@ -41,12 +42,13 @@ impl Primary {
         self.next_snapshot - 1
     }
 
-    /// Whether the place of a snapshot for a file is to be known and is not yet.
+    /// Whether a snapshot for a file is waiting for its stream offset.
     pub fn awaits_cut(&self) -> bool {
         self.saving.awaits_cut()
     }
 
-    /// It was cut there: the offset, if that is known. If not, [`Action::SavedAt`] will tell.
+    /// Records the cut of the snapshot for a file. Returns the offset if known; otherwise [`Action::SavedAt`] reports
+    /// it.
     pub fn cut_saving(&mut self, at: CutAt) -> Option<u64> {
         let offset = self.stream.cut(at);
         if offset.is_some() {
@@ -55,7 +57,7 @@ impl Primary {
         offset
     }
 
-    /// It is over, whatever has become of it.
+    /// Ends the snapshot for a file, successful or not.
     pub fn end_saving(&mut self, now_ms: u64) {
         if std::mem::take(&mut self.saving).awaits_cut() {
             self.stream.no_cut();
@@ -63,7 +65,7 @@ impl Primary {
         self.start_snapshot(now_ms);
     }
 
-    /// The snapshot for replicas is over: another one of them begins, or one for a file.
+    /// Starts the next snapshot for replicas, or allows one for a file, after a snapshot for replicas has ended.
     pub(super) fn next_turn(&mut self, now_ms: u64) {
         self.start_snapshot(now_ms);
         if self.may_save() {
@@ -71,30 +73,32 @@ impl Primary {
         }
     }
 
-    /// The node ends: the stream does so here, and who has no place in it yet will not get one.
+    /// Ends the stream for shutdown, and closes the links that are not online yet.
     pub fn end(&mut self, now_ms: u64) {
         self.ends = true;
         self.drop_joining(now_ms);
     }
 
-    /// It does not end after all.
+    /// Reverts [`Primary::begin_shutdown`].
     pub fn stay(&mut self) {
         self.ends = false;
     }
 
-    /// The append-only file has everything before that position for certain; `None`: there is none. `counts`: it is found again when the node starts.
-    pub fn saved_to(&mut self, position: Option<u64>, counts: bool) {
+    /// Records that the append-only file is synced up to `position`, or with `None` that there is no file.
+    /// `is_recoverable` means that a restart would load it.
+    pub fn saved_to(&mut self, position: Option<u64>, is_recoverable: bool) {
         self.stream.update_follower(&mut self.file_follower, position);
-        self.file_counts = counts;
+        self.file_counts = is_recoverable;
         self.answer_waits();
     }
 
-    /// How far the node's data survive its end.
+    /// Returns the offset up to which the data would survive a restart.
     pub fn on_disk(&self) -> Option<u64> {
         self.file_follower.as_ref().filter(|_| self.file_counts).map(|follower| self.stream.position(follower))
     }
 
-    /// Replicas get the stream up to there. Beyond it they would know more than this node after a crash, and could not go on with it.
+    /// Limits the stream sent to replicas. Beyond `position` they would be ahead of this node after a crash, and could
+    /// not resync partially.
     pub fn send_up_to(&mut self, position: u64) {
         self.sendable = position;
     }

@@ -1,11 +1,11 @@
-//! Files for snapshots whose length has to be said before they are sent.
+//! Temporary files for snapshots whose length must be sent before their content.
 //!
-//! Each file has a thread, so that a slow disk holds up nobody else. Files have no name once they are open: nothing is left behind, however the
-//! process ends.
+//! Each file has its own thread, so a slow disk blocks nothing else. A file is unlinked as soon as it is open, so
+//! nothing remains however the process ends.
 //!
 //! Invariants
-//! - the jobs of one file are done in the order in which they were given
-//! - a thread ends when its file is let go of
+//! - The jobs of one file run in submission order.
+//! - A thread exits when its file is closed.
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
@@ -27,18 +27,18 @@ enum Job {
     Read { link: LinkId, offset: u64, len: usize },
 }
 
-/// What a file's thread has done.
+/// A completed job of a spool thread.
 pub enum Done {
     Written { spool: u64, result: Result<usize, String> },
     Read { spool: u64, link: LinkId, result: Result<Bytes, String> },
 }
 
-/// The files, by the number of their snapshot.
+/// The spool files, by snapshot ID.
 pub struct Spools {
     files: HashMap<u64, Sender<Job>>,
     sender: Sender<Done>,
     receiver: Receiver<Done>,
-    /// Readable when something is done.
+    /// Readable when a job has completed.
     signal: Arc<Signal>,
 }
 
@@ -49,12 +49,12 @@ impl Spools {
         Ok(Spools { files: HashMap::new(), sender, receiver, signal })
     }
 
-    /// To be watched.
+    /// Returns the descriptor to watch for completions.
     pub fn fd(&self) -> RawFd {
         self.signal.fd()
     }
 
-    /// Makes a file in the working directory, which is `dir`. What goes wrong shows when it is written to.
+    /// Creates a file in the working directory (`dir`). A failure is reported by the first write.
     pub fn open(&mut self, spool: u64) {
         let (jobs, receiver) = mpsc::channel();
         let (done, signal) = (self.sender.clone(), self.signal.clone());
@@ -92,17 +92,17 @@ impl Spools {
     }
 
     fn fail(&mut self, spool: u64, error: &str) {
-        // The receiver is a field: it is there.
+        // Cannot fail, because `self` owns the receiver.
         let _ = self.sender.send(Done::Written { spool, result: Err(error.to_owned()) });
         self.signal.raise();
     }
 
-    /// Lets go of a file.
+    /// Closes a file, which ends its thread.
     pub fn close(&mut self, spool: u64) {
         self.files.remove(&spool);
     }
 
-    /// What is done since the last call.
+    /// Returns the jobs completed since the last call.
     pub fn done(&mut self) -> Vec<Done> {
         self.signal.take();
         self.receiver.try_iter().collect()

@@ -1,4 +1,4 @@
-//! The machine alone: a test plays the shards, the sockets and the clock.
+//! Tests the primary's state machine alone, with simulated shards, sockets and clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,15 +17,15 @@ use crate::snapshot::{Chunk, SnapshotFormat};
 
 const SHARDS: usize = 2;
 
-/// The machine and all that it has done.
+/// The state machine and a record of its actions.
 struct World {
     machine: Primary,
     now_ms: u64,
     next_number: u64,
-    /// What each link was sent.
+    /// The bytes sent on each link.
     sent: BTreeMap<LinkId, Vec<u8>>,
     closed: BTreeMap<LinkId, Reason>,
-    /// Links whose peers read nothing, with what is on the way to them.
+    /// Links whose peers do not read, with their bytes in flight.
     stalled: BTreeMap<LinkId, usize>,
     snapshots: Vec<(u64, SnapshotFormat)>,
     aborted: BTreeSet<u64>,
@@ -36,9 +36,9 @@ struct World {
     log_off: usize,
     demoted: usize,
     promote_self: usize,
-    /// Writes are held up.
+    /// Writes are paused.
     paused: bool,
-    /// Whose replica the node was told to become, `None` for nobody's.
+    /// The primaries that the node was asked to follow; `None` means reverting to primary.
     follows: Vec<Option<(String, u16)>>,
 }
 
@@ -82,7 +82,7 @@ impl World {
         self.settle();
     }
 
-    /// Does what the machine wants until it wants no more.
+    /// Carries out actions until the state machine has none left.
     fn settle(&mut self) {
         loop {
             self.machine.flush(self.now_ms);
@@ -179,13 +179,13 @@ impl World {
         self.stalled.insert(link, 0);
     }
 
-    /// A stalled peer reads `bytes` of what is on the way.
+    /// Lets a stalled peer read `bytes` of the send in flight.
     fn read(&mut self, link: LinkId, bytes: usize) {
         *self.stalled.get_mut(&link).expect("stalled") -= bytes;
         self.tell(Event::Sent { link, bytes });
     }
 
-    /// What was sent since the last time.
+    /// Returns the bytes sent since the last call.
     fn take(&mut self, link: LinkId) -> Vec<u8> {
         self.sent.remove(&link).unwrap_or_default()
     }
@@ -221,7 +221,7 @@ impl World {
         self.tell(Event::Chunk(Box::new(Chunk { id, shard, db: 0, records: 1, open: false, data, last })));
     }
 
-    /// A chunk whose last record goes on in the shard's next one.
+    /// Delivers a chunk whose last record continues in the shard's next chunk.
     fn open_chunk(&mut self, shard: usize, data: &[u8]) {
         let id = self.snapshots.last().expect("asked for").0;
         let data = Bytes::copy_from_slice(data);
@@ -235,7 +235,7 @@ impl World {
         }
     }
 
-    /// A replica that is in the stream.
+    /// Brings a replica online with a full sync.
     fn online(&mut self, link: LinkId) {
         self.join(link);
         self.whole_snapshot();
@@ -270,7 +270,7 @@ fn select(db: &str) -> String {
     command(&["SELECT", db])
 }
 
-/// Checks the reply of a full resynchronisation with an end mark: ID and offset, and that what it encloses is an RDB file.
+/// Checks a full resync reply with an EOF mark: its ID, its offset, and that it encloses an RDB file.
 fn check_full_sync(sent: &[u8], id: &str, offset: u64) -> Vec<u8> {
     let head = format!("+FULLRESYNC {id} {offset}\r\n$EOF:");
     let rest = sent.strip_prefix(head.as_bytes()).unwrap_or_else(|| panic!("{}", String::from_utf8_lossy(sent)));
@@ -280,7 +280,7 @@ fn check_full_sync(sent: &[u8], id: &str, offset: u64) -> Vec<u8> {
     rdb.to_vec()
 }
 
-/// Checks that it is an RDB file and nothing else, with the right sum; the number of its records.
+/// Checks that the bytes are exactly one RDB file with a valid checksum, and returns its record count.
 fn check_rdb(rdb: &[u8]) -> usize {
     let mut reader = Reader::new(1 << 20, true);
     let mut input = rdb;
@@ -293,7 +293,7 @@ fn check_rdb(rdb: &[u8]) -> usize {
     records
 }
 
-/// Nothing comes between the pieces of a record, whoever else sends meanwhile.
+/// The pieces of a record stay adjacent, even if other shards send chunks meanwhile.
 #[test]
 fn a_record_in_pieces_stays_together() {
     let mut world = World::new(settings());
@@ -310,7 +310,7 @@ fn a_record_in_pieces_stays_together() {
     assert_eq!(check_rdb(&check_full_sync(&world.take(1), &id, 0)), 3);
 }
 
-/// A record of an RDB file: key `key`, value `v`.
+/// Returns an RDB record with key `key` and value `v`.
 fn record(key: u8) -> Vec<u8> {
     vec![0, 1, key, 1, b'v']
 }
@@ -331,7 +331,7 @@ fn a_replica_gets_a_snapshot_and_then_the_stream_from_its_cut_on() {
     let rdb = check_full_sync(&world.take(1), &id, 0);
     assert_eq!(check_rdb(&rdb), 2);
     assert_eq!(world.granted, BTreeMap::from([(0, 5), (1, 5)]));
-    // It has to find the mark first.
+    // The stream waits until the replica has found the EOF mark.
     world.write(3, &["SET", "y", "2"]);
     assert_eq!((world.take_text(1), world.state(1)), (String::new(), ReplicaState::Online));
     world.ack(1, 0);
@@ -353,7 +353,7 @@ fn the_cut_is_found_whatever_comes_before_it_is_told() {
     world.online(1);
     let first = world.offset();
     world.join(2);
-    // Numbers 0 and 1 are before the cut, 2 and 3 behind it; nothing comes in order.
+    // Batches 0 and 1 precede the cut, 2 and 3 follow it, and all arrive out of order.
     let batches: Vec<_> = ["a", "b", "c", "d"].iter().map(|key| world.batch(0, &["DEL", key])).collect();
     let [a, b, c, d] = batches.try_into().expect("four");
     world.tell(Event::Log(c));
@@ -366,7 +366,7 @@ fn the_cut_is_found_whatever_comes_before_it_is_told() {
     world.tell(Event::Log(b));
     world.chunk(1, b"", true);
     let stream = world.take_text(1);
-    let cut = stream.find(&(select("0") + &command(&["DEL", "c"]))).expect("selected behind the cut");
+    let cut = stream.find(&(select("0") + &command(&["DEL", "c"]))).expect("a SELECT follows the cut");
     check_full_sync(&world.take(2), &world.id(), first + cut as u64);
     world.ack(2, 0);
     assert_eq!(world.take_text(2), stream[cut..]);
@@ -404,7 +404,7 @@ fn a_replica_that_comes_back_goes_on_where_it_was() {
     world.join_as(2, capabilities(), &["psync", &id.to_uppercase(), &asked]);
     assert_eq!(world.take_text(2), format!("+CONTINUE {id}\r\n{}", command(&["SET", "y", "2"])));
     assert_eq!(world.state(2), ReplicaState::Online);
-    // An old one does not know of new IDs.
+    // A replica without psync2 is not sent the ID.
     world.join_as(3, ReplicaCapabilities { psync2: false, ..capabilities() }, &["PSYNC", &id, &asked]);
     assert_eq!(world.take_text(3), format!("+CONTINUE\r\n{}", command(&["SET", "y", "2"])));
     let next = (world.offset() + 1).to_string();
@@ -531,7 +531,7 @@ fn the_slowest_replica_governs_how_fast_shards_may_send() {
         world.read(2, on_the_way);
     }
     assert_eq!(world.granted, BTreeMap::from([(0, 5)]));
-    // When it goes, the others go on without it.
+    // When the slow replica disconnects, the others continue.
     world.chunk(1, &record(b'b'), false);
     assert_eq!(world.granted.get(&1), None);
     world.tell(Event::Closed { link: 2 });
@@ -594,7 +594,7 @@ fn who_needs_the_length_first_gets_the_snapshot_through_a_file() {
     let mut world = World::new(Settings { diskless_delay_s: 50, ..settings() });
     world.join(1);
     world.join_as(2, ReplicaCapabilities::default(), &["SYNC"]);
-    // Both share it, and it begins at once.
+    // Both replicas share the snapshot, which starts at once.
     assert_eq!(world.snapshots, [(1, SnapshotFormat::Rdb)]);
     world.cut();
     world.chunk(0, &record(b'a'), true);
@@ -637,7 +637,7 @@ fn who_wants_the_snapshot_only_gets_nothing_else() {
     world.whole_snapshot();
     check_full_sync(&world.take(1), &world.id(), 0);
     assert_eq!(world.closed[&1], Reason::Done);
-    // Without data, it takes no snapshot at all.
+    // A request without keys needs no snapshot.
     world.join_as(2, ReplicaCapabilities { rdb_only: true, filtered: true, ..capabilities() }, &["SYNC"]);
     let sent = world.take(2);
     assert_eq!(check_rdb(&sent[b"$EOF:".len() + 42..sent.len() - 40]), 0);
@@ -676,7 +676,7 @@ fn replicas_that_do_not_acknowledge_are_closed_after_the_timeout() {
         world.ack(1, 0);
     }
     assert_eq!(world.closed, BTreeMap::from([(2, Reason::TimedOut), (3, Reason::TimedOut)]));
-    // A newline is as good.
+    // A newline also resets the timeout.
     for _ in 0..3 {
         world.pass(4000);
         world.hear(1, b"\n");
@@ -716,7 +716,7 @@ fn a_replica_above_the_hard_limit_is_closed_at_once_and_above_the_soft_one_later
     };
     write(&mut world, 60_000);
     world.pass(2_000);
-    // The second one catches up, which ends the time.
+    // The second replica catches up, which resets its soft-limit timer.
     while world.stalled[&2] > 0 {
         let bytes = world.stalled[&2];
         world.read(2, bytes);
@@ -790,11 +790,11 @@ fn wait_is_answered_when_enough_replicas_have_acknowledged() {
     assert_eq!(world.answers, BTreeMap::new());
     world.ack(2, end);
     assert_eq!(world.answers, BTreeMap::from([(1, Some(2))]));
-    // Enough are there already: nobody is asked.
+    // Enough replicas have already acknowledged, so no GETACK is sent.
     world.take(1);
     wait(&mut world, 2, 1, WaitFor::Nothing, None);
     assert_eq!((world.answers[&2], world.take_text(1)), (Some(2), String::new()));
-    // The write is still on its way here, and not enough come in time.
+    // The write has not been merged yet, and too few replicas acknowledge in time.
     let number = WaitFor::Number(world.next_number + 1);
     let deadline_ms = Some(world.now_ms + 500);
     wait(&mut world, 3, 3, number, deadline_ms);
@@ -807,7 +807,7 @@ fn wait_is_answered_when_enough_replicas_have_acknowledged() {
     assert!(!world.answers.contains_key(&3));
     world.pass(100);
     assert_eq!(world.answers[&3], Some(1));
-    // Who does not wait any more is not answered, and who waits when the node becomes a replica is told.
+    // A cancelled wait gets no answer. A pending wait is answered when the node becomes a replica.
     wait(&mut world, 4, 3, WaitFor::Nothing, None);
     wait(&mut world, 5, 3, WaitFor::Nothing, None);
     world.tell(Event::WaitOver { who: 4 });
@@ -844,7 +844,7 @@ fn without_replicas_the_backlog_goes_and_with_it_the_history() {
     assert_eq!(world.log_off, 1);
     assert_ne!(world.id(), id);
     assert!(world.machine.backlog_status().is_none());
-    // Nobody gets a snapshot before the log is off, as it would be turned off under its stream.
+    // No snapshot starts until the log is off, or the log would be turned off under its stream.
     world.join(2);
     assert_eq!(world.snapshots.len(), 1);
     world.tell(Event::LogIsOff);
@@ -869,13 +869,13 @@ fn what_no_replica_says_ends_its_link() {
     }
     assert!(world.closed.is_empty());
     assert_eq!(world.take_text(1), "");
-    // A command may come in any pieces.
+    // A command may be split at any byte.
     world.write(0, &["DEL", "x"]);
     for byte in "*5\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n5\r\n$4\r\nFACK\r\n$1\r\n4\r\n".bytes() {
         world.hear(1, &[byte]);
     }
     assert_eq!(world.machine.replicas(0, 0)[0].offset, 5);
-    // What never ends is no command.
+    // An endless line is a protocol error.
     world.hear(1, &vec![b'x'; 17 << 10]);
     assert_eq!(world.closed[&1], Reason::Protocol);
 }
@@ -913,11 +913,11 @@ fn a_replica_passes_its_primarys_stream_on() {
     // No pings of our own: they would be no part of the primary's stream.
     world.pass(11_000);
     assert_eq!(world.take_text(2), "");
-    // Without the primary, nothing either: a newline would count as a byte of the stream over there.
+    // Nothing is sent while the primary is down either: the replica would count a newline as a stream byte.
     world.tell(Event::Upstream { up: false });
     world.pass(11_000);
     assert_eq!(world.take_text(2), "");
-    // The primary goes on, under its old ID, or under a new one.
+    // The primary continues under its old ID, then under a new one.
     world.tell(Event::Continued { id: id.clone(), offset: 1004 });
     world.tell(Event::Upstream { up: true });
     world.tell(Event::Stream(b" and on"));
@@ -945,7 +945,7 @@ fn a_promoted_replica_serves_its_former_siblings() {
     let now = world.id();
     assert_ne!(now, id);
     assert_eq!(world.take_text(2), format!("+CONTINUE {now}\r\n56789{stream}"));
-    // Who is ahead of what was here at the promotion has another history.
+    // A replica that is past the promotion offset has a different history.
     world.join_as(3, capabilities(), &["PSYNC", &id, "1012"]);
     world.whole_snapshot();
     check_full_sync(&world.take(3), &now, world.offset());
@@ -963,7 +963,7 @@ fn a_node_that_becomes_a_replica_ends_its_stream_with_its_last_write() {
     world.tell(Event::Log(a));
     assert_eq!(world.demoted, 1);
     assert_eq!(world.take_text(1), select("0") + &command(&["DEL", "a"]) + &command(&["DEL", "b"]));
-    // A full synchronisation makes its replicas begin anew.
+    // A full sync of this node makes its replicas resync.
     world.tell(Event::NewHistory { id: "f".repeat(40), offset: 7 });
     assert_eq!(world.closed[&1], Reason::Resync);
     assert_eq!(world.offset(), 7);
@@ -1059,7 +1059,7 @@ fn a_failover_ends_with_its_time_or_is_forced_then() {
     assert_eq!(failover(&mut world, FailoverRequest { force: true, ..timed }), Ok(()));
     world.pass(1000);
     assert_eq!(world.follows, [Some(("127.0.0.1".into(), 7000))]);
-    // It will not have it: back to before.
+    // The target refuses, so the node reverts to primary.
     world.tell(Event::FailoverAnswered { accepted: false });
     assert_eq!(world.follows[1..], [None]);
     assert!(!world.paused);

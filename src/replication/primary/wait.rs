@@ -1,10 +1,10 @@
-//! WAIT: clients that wait until enough replicas have what was written.
+//! WAIT and WAITAOF: waits that complete when enough replicas have acknowledged a write.
 
 use super::link::Link;
 use super::{Action, Primary, Role, WaitFor};
 use crate::shard::control::{Acknowledged, Durability};
 
-/// From which offset on an acknowledgement counts.
+/// The offset that replicas must acknowledge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Target {
     /// The end of the stream when all batches below this number are merged.
@@ -14,14 +14,14 @@ enum Target {
 
 struct Wait {
     who: u64,
-    /// `None`: all that follow, however few are left.
+    /// `None` means all replicas that are still online.
     replicas: Option<usize>,
     place: Durability,
     target: Target,
     deadline_ms: Option<u64>,
 }
 
-/// Who waits, in the order of arrival.
+/// The pending waits, in arrival order.
 #[derive(Default)]
 pub struct Waits(Vec<Wait>);
 
@@ -30,7 +30,7 @@ impl Waits {
         self.0.retain(|wait| wait.who != who);
     }
 
-    /// Forgets all; who they were.
+    /// Removes all waits and returns their IDs.
     pub fn clear(&mut self) -> Vec<u64> {
         self.0.drain(..).map(|wait| wait.who).collect()
     }
@@ -64,7 +64,7 @@ impl Primary {
         }
     }
 
-    /// Turns numbers that are merged into offsets.
+    /// Converts targets whose batches are merged into offsets.
     pub(super) fn resolve_waits(&mut self) {
         let (next, offset) = (self.stream.next_number(), self.stream.offset());
         for wait in &mut self.waits.0 {
@@ -75,7 +75,7 @@ impl Primary {
         }
     }
 
-    /// Who has the stream up to `offset` there.
+    /// Counts the replicas that have the stream up to `offset` with the given durability, and checks the local file.
     fn acknowledged(&self, offset: u64, place: Durability) -> Acknowledged {
         let has = |link: &&Link| match place {
             Durability::Memory => link.is_online() && link.ack >= offset,
@@ -85,7 +85,7 @@ impl Primary {
         Acknowledged { replicas: self.links.values().filter(has).count(), local, file_is_gone: false }
     }
 
-    /// Answers those for whom enough have acknowledged.
+    /// Answers the waits that have enough acknowledgements.
     pub(super) fn answer_waits(&mut self) {
         if self.waits.0.is_empty() {
             return;
@@ -105,7 +105,7 @@ impl Primary {
         self.waits.0 = waits;
     }
 
-    /// There is no append-only file any more: those who wait for it need not go on.
+    /// Ends the waits for the local append-only file, which has been turned off.
     pub fn file_is_gone(&mut self) {
         let mut waits = std::mem::take(&mut self.waits.0);
         waits.retain(|wait| {
@@ -119,7 +119,7 @@ impl Primary {
         self.waits.0 = waits;
     }
 
-    /// Answers those whose time is over with what there is.
+    /// Answers the expired waits with the current counts.
     pub(super) fn end_waits(&mut self, now_ms: u64) {
         let mut waits = std::mem::take(&mut self.waits.0);
         waits.retain(|wait| {

@@ -1,15 +1,19 @@
-//! Who executes the primary's stream: which units go to which shard, what must wait for what, and how far everything is applied.
+//! Dispatches the primary's stream to the shards: routing, ordering, and tracking of the applied offset.
+//!
+//! A unit is one command or one MULTI block. The virtual client is a connection-less client on shard 0 that runs the
+//! units that no single shard can.
 //!
 //! Invariants
-//! - units over the same key reach their shard in the order of the stream; a MULTI block runs as a whole
-//! - a unit that concerns several shards, or no key, runs alone: everything before it has been answered when it starts, and nothing behind it
-//!   starts before it is done
-//! - the applied offset never falls, and everything before it is applied on every shard
-//! - what waits for answers is bounded ([`IN_FLIGHT_UNITS`], [`IN_FLIGHT_BYTES`]); beyond, nothing is taken from the stream
-//! - nothing runs here but what a primary has to send ([`belongs_to_streams`]). At anything else, and when a command fails that has not failed there,
-//!   the stream ends ([`FollowError`]): the data would differ from then on
+//! - Units on the same key reach their shard in stream order, and a MULTI block runs atomically.
+//! - A unit that spans several shards or has no key runs alone: it starts after all earlier units are answered, and no
+//!   later unit starts until it is done.
+//! - The applied offset never decreases, and everything before it is applied on every shard.
+//! - Unanswered units are bounded ([`IN_FLIGHT_UNITS`], [`IN_FLIGHT_BYTES`]). At the bound, nothing is taken from the
+//!   stream.
+//! - Only commands that a primary propagates are run ([`is_replicated`]). Any other command, or one that fails only
+//!   here, ends the stream ([`FollowError`]), because the data would diverge.
 //!
-//! Batches and bytes to be applied go out through [`Applier::ready`]; answers come back. No sockets, no clock.
+//! Batches and bytes to apply go out through [`Applier::ready`], and answers come back. No sockets, no clock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,27 +33,27 @@ use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, SPARE_BUFFERS};
 use crate::shard::{Route, replay};
 use crate::slots::{self, SlotMap};
 
-/// Commands that shards may have and not have answered. Beyond, the stream waits until half is answered.
+/// The limit on commands that shards have not answered yet. At the limit, the stream pauses until half are answered.
 pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
-/// The same in bytes of the stream.
+/// The limit on stream bytes that shards have not answered yet.
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
-/// Bytes of units in one message to the virtual client.
+/// The limit on bytes in one message to the virtual client.
 const APPLY_BYTES: usize = 1024 * 1024;
-/// Errors of the stream that are logged one by one; of more, only the number is told, once a second.
+/// The number of stream errors logged individually per second. Further errors are only counted.
 const ERRORS_LOGGED: u64 = 20;
 
-/// Who is said to have sent the commands: no client has this place.
+/// The pseudo socket that stream commands originate from. No real client has this ID.
 const AUTHOR: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
 
 /// Why a primary cannot be followed any further.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowError {
     Stream(StreamError),
-    /// A command that this node does not have, or not with so many arguments.
+    /// A command that this node does not know, or not with this number of arguments.
     Unknown(String),
-    /// One that no primary has to send.
+    /// A command that a primary never propagates.
     Foreign(String),
-    /// One that has failed here, and with which error.
+    /// A command that failed on this node, with its error.
     Failed {
         command: String,
         error: String,
@@ -67,7 +71,7 @@ impl std::fmt::Display for FollowError {
                 )
             }
             FollowError::Foreign(command) => {
-                write!(f, "it has sent the command '{command}', which is none that a primary passes on to replicas")
+                write!(f, "it has sent the command '{command}', which a primary never propagates to replicas")
             }
             FollowError::Failed { command, error } => {
                 write!(f, "its command '{command}' has failed here, where it should not: '{error}'")
@@ -77,7 +81,8 @@ impl std::fmt::Display for FollowError {
 }
 
 impl FollowError {
-    /// Whether writes of the replica's own clients can have caused it. They cannot if a command or one of its arguments is not understood.
+    /// Whether writes of the replica's own clients can have caused it. They cannot if a command or one of its arguments
+    /// is not understood.
     pub fn may_depend_on_data(&self) -> bool {
         matches!(self, FollowError::Failed { error, .. } if replay::may_depend_on_data(error.as_bytes()))
     }
@@ -91,18 +96,18 @@ impl From<StreamError> for FollowError {
     }
 }
 
-/// What leaves for the shards.
+/// A message to post to the shards.
 pub enum Ready {
     Batch(usize, Box<Batch>),
     /// For the virtual client.
     Apply(Vec<u8>),
 }
 
-/// A batch that is open or on its way.
+/// A batch that is open or in flight.
 struct Outstanding {
-    /// Where in the stream its first unit begins.
+    /// The stream offset of its first unit.
     start: u64,
-    /// Commands that are not answered.
+    /// The number of unanswered commands.
     left: u32,
     bytes: usize,
 }
@@ -110,23 +115,23 @@ struct Outstanding {
 /// Why [`Applier::take`] has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// All units that are there are taken.
+    /// All available units have been taken.
     Empty,
-    /// It goes on when answers have come.
+    /// Taking can resume when answers arrive.
     Busy,
 }
 
-/// What the virtual client is doing.
+/// The state of the virtual client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Alone {
     No,
-    /// Since this offset, with so many bytes of the stream.
+    /// Running the units that begin at offset `start`.
     Runs {
         start: u64,
     },
 }
 
-/// The shard that has a command's keys, and their slot where there is but one key.
+/// The shard that owns a command's keys, and the slot if there is only one key.
 #[derive(Clone, Copy)]
 struct Home {
     shard: usize,
@@ -145,36 +150,36 @@ enum Destination<S> {
 
 pub struct Applier {
     commands: Arc<Commands>,
-    /// By id. `None`: it is no command for replicas.
+    /// The route of each command, by ID. `None` if the command is not allowed in a stream.
     routes: Vec<Option<Route>>,
     slots: SlotMap,
-    /// Nothing is taken, as slots are about to change their shard.
+    /// No units are taken, because slots are about to move between shards.
     pub rests: bool,
-    /// The batch of each shard that is being filled, with its number.
+    /// Each shard's open batch, with its number.
     open: Vec<Option<(u32, Box<Batch>)>>,
-    /// Open batches and those on their way, in the order of their first units.
+    /// Open and in-flight batches, in the order of their first units.
     outstanding: VecDeque<Outstanding>,
-    /// The number of the first outstanding one.
+    /// The number of the first outstanding batch.
     first_number: u32,
     in_flight_units: usize,
     in_flight_bytes: usize,
-    /// It was too much, and is not yet down to half.
+    /// An in-flight limit was reached, and usage has not yet dropped to half.
     full: bool,
     alone: Alone,
-    // They travel boxed.
+    // Batches are sent boxed.
     #[allow(clippy::vec_box)]
     spare: Vec<Box<Batch>>,
-    /// What is to be posted, in this order.
+    /// Messages to post, in order.
     pub ready: VecDeque<Ready>,
-    /// What the stream has said of slot migrations; taken in each tick.
+    /// Slot migration commands found in the stream. They are drained every tick.
     pub migration_notes: Vec<OwnedArgs>,
-    /// Everything up to here was taken from the stream.
+    /// The offset up to which units have been taken from the stream.
     taken: u64,
-    /// Where the primary wants to know that we have got.
+    /// The offset of a pending GETACK, to acknowledge once it is applied.
     ack_at: Option<u64>,
-    /// The first failure since somebody asked.
+    /// The first failure since the last [`Applier::take_failure`].
     failure: Option<FollowError>,
-    /// Commands that failed, all in all, and those since the log was last told.
+    /// The total number of failed commands. The next two fields count failures since the last report.
     pub errors: u64,
     unlogged_errors: u64,
     logged_errors: u64,
@@ -207,31 +212,31 @@ impl Applier {
         }
     }
 
-    /// Which shard has which slot.
+    /// Returns the map from slots to shards.
     pub fn slots(&self) -> &SlotMap {
         &self.slots
     }
 
-    /// Shards have other slots. Only while nothing is outstanding.
+    /// Replaces the slot map. No batch may be outstanding.
     pub fn set_slots(&mut self, slots: SlotMap) {
         debug_assert!(self.is_idle());
         self.open.resize_with(slots.cores(), || None);
         self.slots = slots;
     }
 
-    /// Begins at another offset, as after a full resynchronisation. Only while nothing is outstanding.
+    /// Restarts at `offset`, as after a full resync. No batch may be outstanding.
     pub fn begin_at(&mut self, offset: u64) {
         debug_assert!(self.is_idle());
         self.taken = offset;
         self.ack_at = None;
     }
 
-    /// The link is another one: what its primary does not hear need not be answered.
+    /// Drops a pending GETACK, because the link that requested it is gone.
     pub fn forget_acknowledgement(&mut self) {
         self.ack_at = None;
     }
 
-    /// Everything before this is applied.
+    /// Returns the offset up to which everything is applied.
     pub fn applied(&self) -> u64 {
         match (self.alone, self.outstanding.front()) {
             (Alone::Runs { start }, _) => start,
@@ -245,7 +250,7 @@ impl Applier {
         self.outstanding.is_empty() && self.alone == Alone::No
     }
 
-    /// Whether the acknowledgement that the primary has asked for is due; then it is no more.
+    /// Returns true, once, when the acknowledgement that the primary requested is due.
     pub fn take_acknowledgement(&mut self) -> bool {
         let due = self.ack_at.is_some_and(|at| at <= self.applied());
         if due {
@@ -256,7 +261,7 @@ impl Applier {
 
     // Taking units
 
-    /// Takes units from the stream as far as possible. The open batches leave, too.
+    /// Takes as many units from the stream as possible, and flushes the open batches.
     pub fn take(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
         if self.rests {
             return Ok(Stop::Busy);
@@ -289,7 +294,7 @@ impl Applier {
             stream.consume();
             self.taken = stream.offset();
             if let Some(last) = self.outstanding.back_mut() {
-                // Whichever batch it went to: the sum is what counts.
+                // The unit may have gone to another batch, but only the total matters.
                 last.bytes += bytes;
                 self.in_flight_bytes += bytes;
             }
@@ -298,7 +303,7 @@ impl Applier {
         Ok(Stop::Busy)
     }
 
-    /// Takes units that run alone, one behind the other, once everything before them is applied.
+    /// Takes consecutive units that must run alone, once everything before them is applied.
     fn take_alone(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
         if !self.outstanding.is_empty() {
             return Ok(Stop::Busy);
@@ -307,7 +312,7 @@ impl Applier {
         let mut bytes = Vec::new();
         select(&mut bytes, stream.database());
         let mut selected = stream.database();
-        // What ends the stream is met again when all before it is applied.
+        // An error stops this loop, and is found again once everything before it is applied.
         while bytes.len() < APPLY_BYTES
             && let Ok(Some(unit)) = stream.unit()
         {
@@ -328,7 +333,7 @@ impl Applier {
                         }
                         write_command(&mut bytes, 1, [&b"EXEC"[..]].into_iter());
                         if selected != before {
-                            // Nothing was selected by a block that is refused, as for lack of memory.
+                            // If the block is refused, for example for lack of memory, its SELECT has no effect.
                             select(&mut bytes, selected);
                         }
                     }
@@ -353,7 +358,7 @@ impl Applier {
         })
     }
 
-    /// The command of a primary, if it is one that it has to send.
+    /// Looks up a command from the primary, and refuses it unless a primary may propagate it.
     #[inline]
     fn find(&self, args: &Args<'_>) -> Result<CommandId, FollowError> {
         match self.commands.lookup(args) {
@@ -370,7 +375,7 @@ impl Applier {
         }
     }
 
-    /// Where all keys of a command over keys are.
+    /// Returns the shard that owns all keys of a command, if there is one.
     #[inline]
     fn home(&self, id: CommandId, args: &Args<'_>) -> Option<Home> {
         let of = |index: usize| self.slots.core_of_key(args.get(index));
@@ -381,20 +386,20 @@ impl Applier {
                 let slot = slots::slot_of(args.get(index.into()));
                 Some(Home { shard: self.slots.core_of(slot), slot: Some(slot) })
             }
-            // What keys it reads only its elements tell.
+            // The keys that it reads depend on the value's elements.
             Route::Many if looks_elsewhere(self.commands.get(id).name, args) => None,
             Route::Many | Route::Blocking => {
                 let (mut first, mut several) = (None, false);
                 let found = keys::for_each_key(self.commands.get(id), args, |index| {
                     several |= *first.get_or_insert(of(index)) != of(index);
                 });
-                // Arguments that name no keys are for the command's handler to refuse, wherever.
+                // If the keys cannot be extracted, the command's handler rejects the arguments wherever it runs.
                 first.filter(|_| found.is_ok() && !several).map(|shard| Home { shard, slot: None })
             }
         }
     }
 
-    /// Where all keys of all commands of a block are.
+    /// Chooses the destination of a block from the keys of all its commands.
     fn place_block(&self, block: Block<'_>) -> Result<Destination<usize>, FollowError> {
         let (mut shard, mut several) = (None, false);
         for (args, _) in block.commands() {
@@ -432,7 +437,7 @@ impl Applier {
         self.open_batch(start, shard);
         let Some((number, batch)) = &mut self.open[shard] else { return };
         for (args, database) in block.commands() {
-            // It was found just now.
+            // `place_block` has just looked it up.
             if let Some(command) = self.commands.lookup(&args) {
                 batch.push(origin(*number, database), command, &args, None);
             }
@@ -464,7 +469,7 @@ impl Applier {
 
     // Answers
 
-    /// A shard has answered, perhaps leaving out what waits for locks there.
+    /// Handles a shard's answers. Commands that wait for locks are answered in a later batch.
     pub fn answered(&mut self, batch: Box<Batch>) {
         let mut answers = 0;
         for (i, response) in batch.responses.iter().enumerate() {
@@ -496,12 +501,12 @@ impl Applier {
         }
     }
 
-    /// To be called some times a second: what a burst has left for reuse goes by and by.
+    /// Gradually frees the spare buffers left by a burst. Call it several times per second.
     pub fn relax(&mut self) {
         self.spare.truncate(self.spare.len() / 2);
     }
 
-    /// The virtual client has executed everything that it was given.
+    /// Records that the virtual client has executed all its units.
     pub fn applied_alone(&mut self) {
         self.alone = Alone::No;
     }
@@ -518,11 +523,11 @@ impl Applier {
     /// Notes that a command of the primary has failed.
     pub fn failed(&mut self, message: &[u8], command: &str) {
         self.errors += 1;
-        // A replica that is told to keep a limit of its own (replica-ignore-maxmemory no) holds what fits.
+        // A replica with its own memory limit (`replica-ignore-maxmemory no`) keeps only what fits.
         if !message.starts_with(b"OOM ") {
             let error = message.escape_ascii().to_string();
             let failure = FollowError::Failed { command: command.to_owned(), error };
-            // One that a writable replica tolerates must not hide one that it does not.
+            // A failure that a writable replica tolerates must not hide one that it does not.
             if self.failure.as_ref().is_none_or(|first| first.may_depend_on_data() && !failure.may_depend_on_data()) {
                 self.failure = Some(failure);
             }
@@ -538,23 +543,23 @@ impl Applier {
         );
     }
 
-    /// The first failure since this was asked last: from there on the data differ from the primary's.
+    /// Takes the first failure since the last call. From that command on, the data differs from the primary's.
     #[inline]
     pub fn take_failure(&mut self) -> Option<FollowError> {
         self.failure.take()
     }
 
-    /// A second has passed.
+    /// Logs the number of suppressed errors. Call it once per second.
     pub fn report_errors(&mut self) {
         self.logged_errors = 0;
         let more = std::mem::take(&mut self.unlogged_errors);
         if more > 0 {
-            warn!("{more} more commands of the master have failed here within a second");
+            warn!("{more} more commands from the master failed in the last second");
         }
     }
 }
 
-/// The routes of commands over keys; of all others that a primary sends, that they have no keys.
+/// Builds the route table. Replicated commands other than data commands are keyless.
 fn routes(commands: &Commands) -> Vec<Option<Route>> {
     let routes = Route::table(commands).into_iter().enumerate();
     let of_streams = |(id, route): (usize, Route)| {
@@ -565,15 +570,15 @@ fn routes(commands: &Commands) -> Vec<Option<Route>> {
     routes.map(of_streams).collect()
 }
 
-/// Whether a primary has to send a command to replicas: it changes data, or tells subscribers something. One that waits is sent as what it did.
-/// (SELECT, PING, MULTI, EXEC and REPLCONF are the stream's own, see [`Stream`].)
+/// Whether a primary propagates `command`: it changes data or publishes a message. A blocking command is propagated as
+/// its effect. [`Stream`] handles SELECT, PING, MULTI, EXEC and REPLCONF itself.
 fn belongs_to_streams(command: &Command) -> bool {
     match command.handler {
         Handler::Data(_) => {
             let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
             changes && !command.flags.has(Flags::BLOCKING)
         }
-        // Before Redis 5, and in its append-only files, scripts went as they came.
+        // Before Redis 5, scripts were propagated and logged verbatim.
         Handler::Server(Server::Eval | Server::EvalSha | Server::Fcall | Server::Function) => {
             Traits::of(command).propagate()
         }
@@ -608,7 +613,7 @@ pub fn origin(number: u32, database: u16) -> Origin {
     }
 }
 
-/// Writes a command for the virtual client, which has that database selected.
+/// Appends a command for the virtual client, preceded by a SELECT if `selected` is another database.
 fn write_alone(out: &mut Vec<u8>, selected: &mut u16, args: &Args<'_>, database: u16) {
     if database != std::mem::replace(selected, database) {
         select(out, database);

@@ -1,4 +1,4 @@
-//! The applier against shards that are played: they answer late, out of step with each other, and leave out what waits for locks.
+//! Tests the applier against simulated shards that answer late, out of step, and defer commands that wait for locks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ const SHARDS: usize = 3;
 
 type Data = BTreeMap<(u16, Vec<u8>), Vec<u8>>;
 
-/// What a command does to data; the value of a key tells which command wrote it.
+/// Applies a command to the model. A key's value identifies the command that wrote it.
 fn run(data: &mut Data, args: &Args<'_>, database: u16) {
     if args.is(0, "set") {
         data.insert((database, args.get(1).into()), args.get(2).into());
@@ -50,14 +50,14 @@ fn run_stream(data: &mut Data, bytes: &[u8]) {
     assert_eq!(stream.pending_bytes(), 0);
 }
 
-/// The node: what each shard has to do, and what is done.
+/// The simulated node: each shard's pending work, and the resulting data.
 struct Node {
     applier: Applier,
     data: Data,
     inbox: Vec<VecDeque<Box<Batch>>>,
     replies: VecDeque<Box<Batch>>,
     alone: Option<Vec<u8>>,
-    /// Keys that are locked at this moment, with the commands that wait for them.
+    /// The currently locked keys. `waiting` holds the commands that wait for them.
     locked: BTreeSet<Vec<u8>>,
     waiting: VecDeque<Box<Batch>>,
 }
@@ -80,7 +80,7 @@ impl Node {
             match ready {
                 Ready::Batch(shard, batch) => self.inbox[shard].push_back(batch),
                 Ready::Apply(bytes) => {
-                    // Batches may be on their way back that carry no answer, as all of theirs came in others.
+                    // Returning batches may carry no answer, if all their commands were answered in other batches.
                     let answers =
                         self.replies.iter().flat_map(|batch| &batch.responses).any(|response| !response.deferred);
                     let waits = self.inbox.iter().any(|batches| !batches.is_empty()) || !self.waiting.is_empty();
@@ -91,7 +91,7 @@ impl Node {
         }
     }
 
-    /// A shard executes a batch; commands of a locked key wait in a batch of their own.
+    /// Executes a shard's next batch. Commands on a locked key wait in a separate batch.
     fn execute(&mut self, shard: usize) {
         let Some(mut batch) = self.inbox[shard].pop_front() else { return };
         let (data, waiting, locked) = (&mut self.data, &mut self.waiting, &self.locked);
@@ -156,7 +156,7 @@ fn write(out: &mut Vec<u8>, text: &str) {
     write_command(out, words.len(), words.iter().copied());
 }
 
-/// One unit of the stream; `n` makes its values unlike all others.
+/// Builds one unit of the stream; `n` makes its values unique.
 fn unit(kind: u8, keys: [u8; 3], n: usize) -> Vec<u8> {
     let [a, b, c] = keys.map(|key| key % 12);
     let mut out = Vec::new();
@@ -230,7 +230,7 @@ proptest! {
             prop_assert!(node.applier.applied() >= applied, "the applied offset fell");
             applied = node.applier.applied();
             prop_assert!(ends.contains(&applied), "{applied} is within a unit");
-            // What is said to be applied can be seen: nothing of it is still under way.
+            // Everything reported as applied is visible, with nothing still in flight.
             if applied == bytes.len() as u64 {
                 prop_assert!(node.applier.is_idle());
             }
@@ -258,7 +258,7 @@ fn an_acknowledgement_waits_for_what_came_before() {
     assert!(!node.applier.take_acknowledgement());
 }
 
-/// What is taken of a stream of these commands, separated by `;`, and why it ends.
+/// Applies commands separated by `;`. Returns the offset reached and why the stream stopped.
 fn follow(text: &str) -> (u64, Result<Stop, FollowError>) {
     let (mut node, mut stream, mut bytes) = (Node::new(), Stream::new(0, 0), Vec::new());
     text.split("; ").for_each(|line| write(&mut bytes, line));
@@ -326,7 +326,7 @@ fn functions_in_a_block_go_to_the_virtual_client_with_it() {
     assert!(node.alone.is_some_and(|alone| alone.ends_with(&bytes)));
 }
 
-/// A block may be refused where a replica keeps a limit of memory of its own: then its SELECT has not happened.
+/// A replica with its own memory limit may refuse a block, and then the block's SELECT has no effect.
 #[test]
 fn what_follows_a_block_is_in_its_own_database() {
     let [stream_bytes, expected] = [

@@ -78,30 +78,31 @@ struct Refusal {
 }
 
 impl Guard {
-    /// The node starts from files that were last written `age_ms` ago.
+    /// Records that the node starts from files last written `age_ms` ago.
     pub fn restored(&mut self, age_ms: u64, now_ms: u64) {
         self.recent_until_ms = (now_ms + RECENT_MS).saturating_sub(age_ms);
         self.is_restored = true;
     }
 
-    /// A new link begins.
+    /// Records the start of a new link.
     pub fn follow(&mut self, now_ms: u64) {
         self.awaits_sentinels_until_ms = now_ms + SENTINEL_WAIT_MS;
     }
 
-    /// A command has named the primary, which is copied whatever it holds. Returns whether that ends a refusal.
+    /// Records that a command has named the primary, which is then copied whatever it holds. Returns whether that ends
+    /// a refusal.
     pub fn order(&mut self) -> bool {
         self.is_ordered = true;
         self.inspection = None;
         self.refusal.take().is_some()
     }
 
-    /// Sentinels or a cluster watch the node at this moment.
+    /// Records that Sentinels or a cluster currently watch the node.
     pub fn watched(&mut self, now_ms: u64) {
         self.watched_ms = Some(now_ms);
     }
 
-    /// The replica holds its primary's data at this moment.
+    /// Records that the replica is currently in sync with its primary.
     pub fn in_sync(&mut self, now_ms: u64) {
         // Sentinels that vanish together with the primary may come back, so they are forgotten only here.
         let watched_ms = self.watched_ms.filter(|watched_ms| now_ms <= watched_ms + UNWATCHED_AFTER_MS);
@@ -113,7 +114,7 @@ impl Guard {
         Some(if fails_over { SyncRefusal::EmptyPrimary } else { SyncRefusal::Diverged })
     }
 
-    /// A snapshot begins. `offer` is `None` if either side has no history to compare.
+    /// Starts checking a snapshot. `offer` is `None` if either side has no history to compare.
     pub fn begin(&mut self, offer: Option<Offer<'_>>, now_ms: u64) {
         self.inspection = offer.and_then(|offer| self.inspect(&offer, now_ms));
         if self.inspection.is_none() {
@@ -126,11 +127,11 @@ impl Guard {
         if self.is_ordered || !may_be_watched || own_keys == 0 || snapshot.id == own.id {
             return None;
         }
-        // Offsets never go back along a history, also not when its ID changes.
+        // Offsets never decrease along a history, even when its ID changes.
         let has_started_over = snapshot.offset < own.offset || snapshot.offset == 0;
         let is_recent = now_ms < self.recent_until_ms || self.refusal.is_some();
-        // The stream of a restarted primary can overtake a short one. But if the replica has been away, it is more
-        // likely that the primary has carried on under a new ID, and that its clients have deleted the keys.
+        // The stream of a restarted primary can overtake a short stream. But if the replica has been away, it is more
+        // likely that the primary continued under a new ID and its clients deleted the keys.
         let may_have_overtaken = is_recent && !self.is_restored || self.refusal.is_some();
         if !has_started_over && !may_have_overtaken {
             return None;
@@ -151,14 +152,14 @@ impl Guard {
         Ok(if keys < inspection.enough_keys { Verdict::Proceed } else { self.judge(keys, now_ms) })
     }
 
-    /// The snapshot has arrived whole.
+    /// Returns the final verdict once the whole snapshot has arrived.
     pub fn finish(&mut self, now_ms: u64) -> Result<Verdict, LoadError> {
         let Some(inspection) = &mut self.inspection else { return Ok(Verdict::Proceed) };
         let keys = inspection.counter.finish()?.keys;
         Ok(self.judge(keys, now_ms))
     }
 
-    /// The snapshot was abandoned.
+    /// Stops checking an abandoned snapshot.
     pub fn cancel(&mut self) {
         self.inspection = None;
     }

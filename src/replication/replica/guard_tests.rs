@@ -1,4 +1,4 @@
-//! The guard against snapshots of a given history, offset and size.
+//! Tests the guard with snapshots of a given history, offset and size.
 
 use super::*;
 use crate::keyspace::StrRef;

@@ -1,5 +1,5 @@
-//! Drives the [`Guard`](super::guard::Guard): reports who watches the node and what commands order, and carries out
-//! its verdicts.
+//! Drives the [`Guard`](super::guard::Guard): reports Sentinels and explicit choices of a primary to it, and carries
+//! out its verdicts.
 
 use tracing::{info, warn};
 
@@ -28,7 +28,7 @@ impl Replication {
         }
     }
 
-    /// A command has named the primary: the node copies it, even if it is empty. An order that is already fulfilled
+    /// Lets the node copy a primary that a command has named, even if it is empty. An order that is already fulfilled
     /// does not apply to a later restart of the primary.
     pub(in crate::replication) fn obey_choice_of_primary(&mut self) {
         let now_ms = self.replica.now_ms();
@@ -57,7 +57,8 @@ impl Replication {
         self.carry_out_verdict(io, verdict)
     }
 
-    /// The snapshot has arrived whole. Returns whether it may replace the data; if not, the synchronisation has ended.
+    /// Gets the guard's verdict on the complete snapshot. Returns whether it may replace the data; if not, the sync has
+    /// ended.
     pub(super) fn guard_end(&mut self, io: &mut ShardIo) -> bool {
         let now_ms = self.replica.now_ms();
         let verdict = self.replica.guard.finish(now_ms);

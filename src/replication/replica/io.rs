@@ -1,10 +1,10 @@
-//! What stands between the machines of a replica and its executor: the socket to the primary, the shards' messages, the clock.
+//! Connects the replica's state machines to the executor: the socket to the primary, shard messages and the clock.
 //!
 //! Invariants
-//! - one socket at a time; events of an earlier one are ignored
-//! - nothing is received while what was received last cannot be dealt with: the primary's sends are what waits then
-//! - every byte of the stream that is handed to shards goes to the own backlog in the same tick
-//! - a link has ended only when everything that it has brought is applied, and a snapshot is either installed or dropped
+//! - There is one socket at a time. Events from an earlier socket are ignored.
+//! - Nothing is received until the previous input can be processed, which applies backpressure to the primary.
+//! - Every stream byte handed to the shards is appended to this node's backlog in the same tick.
+//! - A link has ended only when everything that it delivered is applied, and any snapshot is installed or dropped.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -30,12 +30,12 @@ use crate::session::batch::Batch;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
-/// Room for one receive of a snapshot.
+/// The buffer size for one receive of snapshot data.
 pub const RECEIVE_BYTES: usize = 256 * 1024;
-/// Bytes for the primary that may wait to be sent. Beyond, nothing more is said to it: what is left out, it would not have read.
+/// The limit on unsent bytes to the primary. Further output is dropped, because the primary is not reading it anyway.
 const UNSENT_BYTES: usize = 64 * 1024;
 const REPORT_INTERVAL_MS: u64 = 1000;
-/// Token of the descriptor that tells of resolved names.
+/// The token of the descriptor that signals resolved host names.
 const RESOLVED: u32 = 17;
 
 /// The connection to the primary.
@@ -43,42 +43,43 @@ struct Connection {
     socket: SocketId,
     client_id: u64,
     connected_ms: u64,
-    /// A receive is under way, into memory that holds so many bytes already.
+    /// Set while a receive is in flight: the number of bytes already in its buffer.
     receiving: Option<usize>,
 }
 
-/// The replica's part of the replication executor.
+/// The replica's state on the control executor.
 pub struct ReplicaSide {
     started: Instant,
     target: Option<PrimaryAddress>,
     pub(super) link: Option<Link>,
     connection: Option<Connection>,
     pub links: Links,
-    /// Received and not dealt with, before the stream begins.
+    /// Unprocessed input, before the stream begins.
     input: Vec<u8>,
     pub(in crate::replication) stream: Stream,
     pub(in crate::replication) applier: Applier,
     pub(super) sync: Option<Sync>,
     pub(in crate::replication) next_sync: u64,
-    /// Snapshots that were given up and that shards are still to drop.
+    /// The number of abandoned snapshots that the shards have yet to drop.
     pub(super) aborting: usize,
     pub(super) standing: Standing,
     pub(super) guard: Guard,
     /// A shard has yet to report whether Sentinels are connected.
     pub(super) looks_for_sentinels: bool,
-    /// There are units of the stream that shards are too busy for.
+    /// The stream has units that the shards are too busy to take.
     behind: bool,
-    /// Nothing is taken from the stream, until each [`Replication::hold_stream`] has had its [`Replication::release_stream`].
+    /// The number of [`Replication::hold_stream`] calls without a matching [`Replication::release_stream`]. The stream
+    /// is paused while it is non-zero.
     holds: usize,
-    /// What happens when everything that was taken is applied.
+    /// Continuations that run once everything taken from the stream is applied.
     when_still: Vec<Then>,
-    /// Who is told when the link has ended.
+    /// Runs when the link has ended.
     ending: Option<Then>,
-    /// Memory for files.
+    /// A buffer for file reads.
     pub(in crate::replication) scratch: Vec<u8>,
     actions: Vec<Action>,
     input_bytes: u64,
-    /// Failed commands that `propagation-error-behavior` was asked about.
+    /// The number of failed commands already checked against `propagation-error-behavior`.
     errors_seen: u64,
     reported_ms: u64,
     link_was_up: bool,
@@ -114,7 +115,7 @@ impl ReplicaSide {
         }
     }
 
-    /// Whom the node follows.
+    /// Returns the primary that the node follows.
     pub fn target(&self) -> Option<&PrimaryAddress> {
         self.target.as_ref()
     }
@@ -128,12 +129,12 @@ impl ReplicaSide {
         self.sync.as_mut().filter(|sync| sync.id() == id)
     }
 
-    /// Whether shards are too busy for more of the stream.
+    /// Whether the stream has units that the shards are too busy to take.
     pub fn is_behind(&self) -> bool {
         self.behind
     }
 
-    /// Whether a snapshot of the primary is under way.
+    /// Whether a full sync is in progress.
     pub fn is_synchronising(&self) -> bool {
         self.sync.is_some()
     }
@@ -144,7 +145,7 @@ impl ReplicaSide {
         matches!(self.standing, Standing::Dropped)
     }
 
-    /// The node starts from files that were last written `age` ago.
+    /// Records that the node starts from files last written `age` ago.
     pub fn note_age_of_files(&mut self, age: Duration) {
         self.guard.restored(age.as_millis() as u64, self.now_ms());
     }
@@ -154,12 +155,13 @@ impl ReplicaSide {
         self.guard.refusal(self.now_ms())
     }
 
-    /// Whether that snapshot is being loaded, and the data set cannot be used meanwhile.
+    /// Whether a snapshot is being loaded in a way that makes the data set unusable meanwhile.
     pub fn is_loading(&self) -> bool {
         self.sync.as_ref().and_then(Sync::status).is_some_and(|status| !status.is_async)
     }
 
-    /// What is applied of the present primary's stream, and for how many milliseconds nothing has come. `None` while the data are not that primary's.
+    /// Returns the applied offset and the milliseconds since the primary last sent anything. `None` while the data is
+    /// not the current primary's.
     pub fn progress(&self) -> Option<(u64, u64)> {
         let link = self.link.as_ref().filter(|_| self.standing.is_known())?;
         let heard_ms = if link.is_streaming() { link.last_io_ms() } else { link.down_since_ms? };
@@ -202,9 +204,10 @@ fn settings(config: &Config) -> Settings {
 }
 
 impl Replication {
-    // Whom to follow
+    // Choosing the primary
 
-    /// Follows a primary. Only while no link is there: [`Replication::close_link`] comes before. In a failover it is asked to take over.
+    /// Starts following a primary. Any previous link must be closed with [`Replication::close_link`] first. During a
+    /// failover the target is asked to take over.
     pub fn follow(&mut self, io: &mut ShardIo, target: PrimaryAddress) {
         let now_ms = self.replica.now_ms();
         let mut link = Link::new(target.host.clone(), target.port, settings(&self.config), None, now_ms);
@@ -219,19 +222,19 @@ impl Replication {
         self.tell_link(io, Event::Tick { applied: 0 });
     }
 
-    /// Ends the link to the primary, if there is one. `then` runs when everything that it has brought is applied,
-    /// including a whole snapshot for which the node has given up its data.
+    /// Closes the link to the primary, if any. `then` runs once everything received is applied, including a complete
+    /// snapshot for which the node has already dropped its data.
     pub fn close_link(&mut self, io: &mut ShardIo, then: Then) {
         self.replica.ending = Some(then);
         self.link_may_have_ended(io);
     }
 
-    /// The node is a primary: what it has is where its own history stands.
+    /// Marks the position as known, because a primary's data always matches its own history.
     pub fn owns_position(&mut self) {
         self.replica.standing = Standing::Known;
     }
 
-    /// A command of the stream has failed that the virtual client has run.
+    /// Handles the failure of a stream command run by the virtual client.
     pub fn on_applied_error(&mut self, command: &str, error: &[u8]) {
         self.on_replay_error("a script or a command over several shards", error);
         self.replica.applier.failed(error, command);
@@ -254,7 +257,7 @@ impl Replication {
         }
     }
 
-    /// Takes over a changed configuration.
+    /// Applies a changed configuration.
     pub fn configure_replica(&mut self) {
         if let Some(link) = &mut self.replica.link {
             link.settings = settings(&self.config);
@@ -266,7 +269,7 @@ impl Replication {
         self.replica.stream.set_databases(u16::try_from(self.config.databases).unwrap_or(u16::MAX));
     }
 
-    /// Tells the link from where the stream can go on.
+    /// Updates the position from which the link requests a partial resync.
     pub(super) fn resume_from_here(&mut self) {
         let position = self.replica.standing.resume(self.primary.machine.stream());
         if let Some(link) = &mut self.replica.link {
@@ -276,7 +279,7 @@ impl Replication {
 
     // Time
 
-    /// Ten times a second.
+    /// Runs the replica's periodic work, ten times per second.
     pub fn tend_replica(&mut self, io: &mut ShardIo) {
         let now_ms = self.replica.now_ms();
         if now_ms.saturating_sub(self.replica.reported_ms) >= REPORT_INTERVAL_MS {
@@ -294,7 +297,7 @@ impl Replication {
         let Some(link) = &mut self.replica.link else { return };
         let may_listen = matches!(link.state(), LinkState::Sync | LinkState::Connected);
         if may_listen && self.replica.connection.as_ref().is_some_and(|connection| connection.receiving.is_none()) {
-            // It is we who do not listen.
+            // This node is not receiving, so the silence must not count as a timeout.
             link.heard(now_ms);
         }
         let applied = self.replica.applier.applied();
@@ -304,7 +307,7 @@ impl Replication {
 
     // The link
 
-    /// Lets the link know of an event, and does what it says.
+    /// Passes an event to the link and carries out the resulting actions.
     pub(super) fn tell_link(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let now_ms = self.replica.now_ms();
         let Some(link) = &mut self.replica.link else { return };
@@ -336,7 +339,7 @@ impl Replication {
         self.note_link_state(io);
     }
 
-    /// Tells everybody when the link has come up or gone down.
+    /// Notifies the shards and the primary's state machine when the link goes up or down.
     fn note_link_state(&mut self, io: &mut ShardIo) {
         let up = self.replica.is_streaming();
         if up == std::mem::replace(&mut self.replica.link_was_up, up) {
@@ -372,7 +375,7 @@ impl Replication {
         }
     }
 
-    /// Gives up the connection, and what it has brought only in part.
+    /// Closes the connection and discards partly received data.
     fn disconnect(&mut self, io: &mut ShardIo) {
         self.hang_up(io);
         self.replica.input = Vec::new();
@@ -384,9 +387,9 @@ impl Replication {
         self.resume_from_here();
     }
 
-    // Events of the socket
+    // Socket events
 
-    /// Takes an event of the primary's socket; only for one that [`ReplicaSide::has`].
+    /// Handles an event on the primary's socket. [`ReplicaSide::has`] must be true for the socket.
     pub fn on_primary_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
             SocketEvent::Connected { error: None, .. } => {
@@ -452,7 +455,7 @@ impl Replication {
         self.receive(io);
     }
 
-    /// Gives the link what has come before the stream begins.
+    /// Feeds the link the input that precedes the stream.
     fn take_input(&mut self, io: &mut ShardIo, mut input: Vec<u8>) {
         let now_ms = self.replica.now_ms();
         let mut start = 0;
@@ -468,7 +471,7 @@ impl Replication {
                 break;
             }
             if self.replica.connection.is_none() {
-                return; // it was given up
+                return; // the link closed the connection
             }
         }
         input.drain(..start);
@@ -482,7 +485,7 @@ impl Replication {
 
     // The stream
 
-    /// The primary goes on with the stream where we are.
+    /// Resumes the stream after a successful partial resync.
     fn continue_stream(&mut self, io: &mut ShardIo, new_id: Option<String>) {
         let history = self.primary.machine.stream().history();
         let (id, offset) = (new_id.unwrap_or_else(|| history.id().to_owned()), history.offset());
@@ -492,7 +495,7 @@ impl Replication {
         self.replica.note_in_sync();
     }
 
-    /// The data are now those at this offset.
+    /// Resets the stream parser and the applier to `offset`.
     pub(in crate::replication) fn stand_at(&mut self, offset: u64, database: u16) {
         self.replica.stream = Stream::new(offset, database);
         self.configure_stream();
@@ -501,19 +504,19 @@ impl Replication {
         }
     }
 
-    /// The stream goes on from this offset; what of it is here already is taken.
+    /// Starts the stream at `offset`, including any bytes already received.
     fn stream_begins(&mut self, offset: u64, database: u16) {
         self.stand_at(offset, database);
         self.take_early_stream();
     }
 
-    /// What came behind the answer to PSYNC, or behind the snapshot, is the stream's.
+    /// Moves the bytes that followed the PSYNC reply or the snapshot into the stream.
     pub(super) fn take_early_stream(&mut self) {
         let input = std::mem::take(&mut self.replica.input);
         self.replica.stream.feed(&input);
     }
 
-    /// Lets the stream stand still. `then` runs when everything that was taken from it is applied.
+    /// Pauses the stream. `then` runs once everything taken from it is applied.
     pub fn hold_stream(&mut self, io: &mut ShardIo, then: Then) {
         self.replica.holds += 1;
         self.replica.when_still.push(then);
@@ -530,7 +533,7 @@ impl Replication {
         self.replica.holds > 0
     }
 
-    /// Lets the stream go on.
+    /// Undoes one [`Replication::hold_stream`].
     pub fn release_stream(&mut self, io: &mut ShardIo) {
         self.replica.holds -= 1;
         if !self.is_held() {
@@ -538,13 +541,13 @@ impl Replication {
         }
     }
 
-    /// While the stream stands still on a replica: at which offset, and in which database it goes on.
+    /// Returns the offset and database of a replica's stream while it is paused.
     pub fn stands_at(&self) -> Option<(u64, u16)> {
         let still = self.is_held() && self.target().is_some();
         still.then(|| (self.primary.machine.stream().offset(), self.replica.stream.database()))
     }
 
-    /// Goes on with units that were left in the stream.
+    /// Resumes applying the units that were left in the stream.
     pub(in crate::replication) fn catch_up(&mut self, io: &mut ShardIo) {
         if self.replica.behind && self.replica.is_streaming() {
             self.apply_stream(io);
@@ -552,7 +555,7 @@ impl Replication {
         }
     }
 
-    /// Hands the units that are here to the shards.
+    /// Hands the available units to the shards.
     pub(in crate::replication) fn apply_stream(&mut self, io: &mut ShardIo) {
         if self.is_held() || self.files.is_late {
             self.replica.behind = true;
@@ -578,7 +581,7 @@ impl Replication {
         }
     }
 
-    /// A shard has executed commands of the stream.
+    /// Handles a shard's answers to stream commands.
     pub fn on_applied_batch(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
         if self.is_restoring() {
             self.check_replayed(&batch);
@@ -587,13 +590,13 @@ impl Replication {
         self.applied(io);
     }
 
-    /// The virtual client has run what it was given.
+    /// Handles the virtual client's completion of its units.
     pub fn on_applied_alone(&mut self, io: &mut ShardIo) {
         self.replica.applier.applied_alone();
         self.applied(io);
     }
 
-    /// More of the stream is applied: what waited for that goes on.
+    /// Resumes everything that waited for more of the stream to be applied.
     fn applied(&mut self, io: &mut ShardIo) {
         self.acknowledge_if_due(io);
         self.catch_up(io);
@@ -610,7 +613,7 @@ impl Replication {
         }
     }
 
-    /// Tells the primary how far we are, if it wants to know and we are that far.
+    /// Sends a requested acknowledgement once its offset is applied, and handles failed commands.
     fn acknowledge_if_due(&mut self, io: &mut ShardIo) {
         if self.replica.applier.take_acknowledgement() {
             let applied = self.replica.applier.applied();
@@ -619,22 +622,24 @@ impl Replication {
         let errors = self.replica.applier.errors;
         let more = errors > std::mem::replace(&mut self.replica.errors_seen, errors);
         if more && self.config.propagation_error_behavior != PropagationErrors::Ignore {
-            error!("A command of the primary has failed, and propagation-error-behavior is panic: the process ends");
+            error!("A command of the primary has failed, and propagation-error-behavior is panic: aborting");
             std::process::abort();
         }
-        // Where clients may write, what they have written may get in the way, and the data differ anyhow: as in Redis, the stream goes on.
+        // On a writable replica, local writes can make commands fail and the data differs anyway. As in Redis, the
+        // stream continues.
         if let Some(failure) = self.replica.applier.take_failure()
             && (self.config.replica_read_only || !failure.may_depend_on_data())
             // Failures of a load were judged when they were reported.
             && !self.is_restoring()
         {
-            // From here on they differ.
+            // The data has diverged.
             self.forget_position(io, Standing::Differs);
             self.tell_link(io, Event::Refused(&failure.to_string()));
         }
     }
 
-    /// Ends the connection to the primary if it has one of these client IDs (CLIENT KILL); it is made anew. Whether it has.
+    /// CLIENT KILL: drops the connection to the primary if it has one of these client IDs, and returns whether it did.
+    /// The link reconnects.
     pub fn kill_primary(&mut self, io: &mut ShardIo, clients: &[u64]) -> bool {
         let connection = self.replica.connection.as_ref();
         let killed = connection.is_some_and(|connection| clients.contains(&connection.client_id));
@@ -644,9 +649,9 @@ impl Replication {
         killed
     }
 
-    // What is told of it
+    // Status
 
-    /// Adds what is known of the link to a primary to the status.
+    /// Adds the state of the link to the primary to `status`.
     pub fn describe_replica(&self, status: &mut Status) {
         let replica = &self.replica;
         status.counters.input_bytes = replica.input_bytes;

@@ -1,4 +1,5 @@
-//! Cores whose clients' reads wait until they have what had come of the primary's stream.
+//! Delays reads on a replica until the shards have been given the part of the primary's stream that had already
+//! arrived.
 
 use crate::replication::Replication;
 use crate::runtime::ExecutorId;
@@ -6,15 +7,15 @@ use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
-/// Who has asked.
+/// The requester of a delay.
 pub enum Late {
-    /// Reads of this core's clients.
+    /// The reads of this shard's clients.
     Reads(ExecutorId),
-    /// All clients, who have waited while slots changed their core.
+    /// All clients, which were paused while slots moved between shards.
     SlotMove(Answer<()>),
 }
 
-/// Those who wait, and how often the kernel had been entered when they asked.
+/// The waiting requesters, each with the count of kernel entries at the time of its request.
 #[derive(Default)]
 pub struct LateReads(Vec<(Late, u64)>);
 
@@ -24,7 +25,8 @@ impl Replication {
         io.tick_again();
     }
 
-    /// The messages of a tick have been posted. Those who asked hear it behind what the kernel had to say since.
+    /// Releases the requesters for which the kernel has been polled since their request. Call it after posting the
+    /// tick's messages, so that the release follows the stream data.
     pub(in crate::replication) fn answer_late_reads(&mut self, io: &mut ShardIo) {
         if self.late_reads.0.is_empty() {
             return;

@@ -1,16 +1,17 @@
-//! The link to a primary: from the first connection to the stream of commands, and back to the beginning when it breaks.
+//! The replica's link to its primary: connecting, handshake, snapshot transfer, streaming and reconnecting.
 //!
 //! Invariants
-//! - one connection at a time; what is heard belongs to it, and after `Action::Close` nothing of it is looked at any more
-//! - a partial resynchronisation is asked for only with the position in `resume`, which names bytes that are applied or will be
-//! - a snapshot that has arrived whole outlives its connection: the next one is made after it is installed
-//! - of the input, what a call does not consume is presented again, from its first byte, with what follows
-//! - every state but the stream's start ends within `repl-timeout` if the primary says nothing
-//! - a stream that cannot be followed is not asked for again: the same would come. What gets past it is a snapshot, and that is asked for after a pause
-//!   ([`REFUSED_PAUSE_MS`]), which grows while no stream lasts longer than the pause before it
+//! - There is one connection at a time. All input belongs to it, and is ignored after `Action::Close`.
+//! - A partial resync is requested only from the position in `resume`, up to which all bytes are or will be applied.
+//! - A completely received snapshot outlives its connection. The next connection is made after it is installed.
+//! - Input that a call does not consume is presented again, together with the bytes that follow.
+//! - Every state that waits for the primary ends within `repl-timeout` if the primary is silent.
+//! - A stream that cannot be applied is not requested again, because it would fail again. Only a snapshot gets past it.
+//!   That is requested after a pause ([`REFUSED_PAUSE_MS`]), which grows as long as no stream outlasts the preceding
+//!   pause.
 //!
-//! No sockets, no clock, no threads: events come in with the time in milliseconds, actions go out. What is said and in which order,
-//! and the log's lines, are Redis 7.2's (replication.c), so that any primary of that protocol is understood.
+//! No sockets, clock or threads: events come in with the time in milliseconds, and actions go out. The messages, their
+//! order and the log lines follow Redis 7.2 (replication.c), so any primary with that protocol works.
 
 use std::ops::Range;
 
@@ -20,19 +21,21 @@ use super::payload::{MARK_BYTES, Payload};
 use crate::observe::replication::LinkState;
 use crate::resp::write_command;
 
-/// How long after a failure the next attempt is made.
+/// The delay before the next attempt after a failure.
 pub const RETRY_MS: u64 = 1000;
-/// How long after the end of a stream that could not be followed a snapshot is asked for: it costs the primary more than a partial resynchronisation.
+/// The delay before requesting a snapshot after a refused stream. It is long because a full sync is expensive for the
+/// primary.
 pub const REFUSED_PAUSE_MS: u64 = 60_000;
-/// The longest such pause.
+/// The upper bound of the growing delay after a refused stream.
 pub const MAX_REFUSED_PAUSE_MS: u64 = 3_600_000;
-/// How often the primary is told how far we are; and, while we are busy loading, that we are there.
+/// The interval between acknowledgements, and between keepalive newlines while loading.
 pub const ACK_INTERVAL_MS: u64 = 1000;
 /// The longest line that a primary may answer with. Redis's error lines are far shorter.
 const MAX_LINE_BYTES: usize = 16 * 1024;
 /// Length of a replication ID.
 const ID_BYTES: usize = 40;
-/// The highest offset that a primary may begin at. They are signed where they are sent, and no stream is long enough to use up what is left.
+/// The highest initial offset accepted from a primary. Offsets are signed on the wire, and no stream is long enough to
+/// use up the remaining range.
 const MAX_FIRST_OFFSET: u64 = 1 << 62;
 
 /// A position in a history of writes.
@@ -43,38 +46,39 @@ pub struct Position {
     pub offset: u64,
 }
 
-/// What the link needs of the configuration.
+/// The settings that the link uses.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     pub timeout_ms: u64,
     /// `masteruser` and `masterauth`.
     pub user: Vec<u8>,
     pub password: Option<Vec<u8>>,
-    /// Where clients reach this node: the port, and the address if it is announced.
+    /// The port, and optionally the address, that this node announces to the primary.
     pub listening_port: u16,
     pub announce_ip: String,
-    /// Whether a snapshot in frames is welcome.
+    /// Whether to accept a snapshot in the frame format.
     pub frames: bool,
     pub version: String,
 }
 
-/// What the link is told.
+/// An input to the link's state machine.
 #[derive(Debug)]
 pub enum Event<'a> {
     /// [`Action::Connect`] has succeeded.
     Connected,
     ConnectFailed(&'a str),
-    /// Everything received that was not consumed yet. Not while the stream runs or a snapshot is being installed: see [`Link::heard`].
+    /// All received bytes not yet consumed. Not used while streaming or installing a snapshot: see
+    /// [`Link::record_activity`].
     Input(&'a [u8]),
-    /// The connection has ended, for this reason if it is no orderly end.
+    /// The connection has ended, with the error unless it was closed cleanly.
     Ended(Option<&'a str>),
-    /// Time has passed; to be told some ten times a second. The offset is what the primary may be told.
+    /// The periodic timer, about ten times per second. `applied` is the offset that may be acknowledged.
     Tick {
         applied: u64,
     },
     /// The snapshot is installed: the stream begins.
     Installed,
-    /// The snapshot could not be loaded; that is logged already.
+    /// The snapshot could not be loaded. The error is already logged.
     Failed,
     /// The snapshot is not wanted; the next attempt is made after the pause.
     Declined {
@@ -82,36 +86,36 @@ pub enum Event<'a> {
     },
     /// The stream cannot be followed any further, for this reason.
     Refused(&'a str),
-    /// The primary has asked for an acknowledgement, and this is it.
+    /// Send the acknowledgement that the primary requested.
     Acknowledge {
         applied: u64,
     },
 }
 
-/// What is to be done.
+/// An output of the link, for its driver to carry out.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
     Connect,
     Send(Vec<u8>),
-    /// The connection is given up: close it if it is open, and forget what it has brought and is not applied.
+    /// Close the connection if it is open, and discard received data that is not applied.
     Close,
     /// Close the connection, but finish loading the snapshot that it has delivered.
     HangUp,
-    /// The primary goes on with the stream where `resume` says; with a new ID the history has changed hands.
+    /// The primary continues the stream at `resume`, under `new_id` if its replication ID has changed.
     Continue {
         new_id: Option<String>,
     },
-    /// A snapshot will come, and it stands for this position; `None` from a primary that knows no positions.
+    /// A snapshot for this position will follow; `None` if the primary reported no position.
     FullResync(Option<Position>),
-    /// The payload begins. Its size, if known.
+    /// The payload begins, with its size if known.
     Begin {
         size: Option<u64>,
     },
-    /// These bytes of the input are of the payload.
+    /// This range of the input is payload.
     Payload(Range<usize>),
-    /// The payload is here in full: say [`Event::Installed`] or [`Event::Failed`].
+    /// The payload is complete. Answer with [`Event::Installed`] or [`Event::Failed`].
     End,
-    /// PSYNC with FAILOVER was answered so.
+    /// The outcome of PSYNC with FAILOVER.
     Failover {
         accepted: bool,
     },
@@ -128,17 +132,17 @@ enum Step {
 }
 
 enum State {
-    /// Until this moment.
+    /// Waiting until `retry_ms` to connect.
     Waiting {
         retry_ms: u64,
     },
     Connecting,
-    /// The answers to come, the next one last.
+    /// The expected replies, in reverse order.
     Handshake(Vec<Step>),
     /// Waiting for the line that announces the payload.
     Announcement,
     Payload(Payload),
-    /// The payload is here; it is being loaded.
+    /// The payload is complete and is being loaded.
     Installing {
         size: Option<u64>,
         received: u64,
@@ -152,35 +156,35 @@ pub struct Link {
     pub host: String,
     pub port: u16,
     pub settings: Settings,
-    /// From where a partial resynchronisation is possible: what this node has applied, or has taken on to apply. Kept up to date by the
-    /// owner while the link is down.
+    /// The position for a partial resync: what this node has applied or has dispatched for applying. The owner updates
+    /// it while the link is down.
     pub resume: Option<Position>,
-    /// What the snapshot on its way stands for.
+    /// The position of the incoming snapshot.
     incoming: Option<Position>,
-    /// Ask the primary with PSYNC to take over from us.
+    /// PSYNC asks the primary to take over from this node.
     pub failover: bool,
-    /// The failover is not forced: the other node has acknowledged every write, and is to refuse if it has lost some
-    /// since. Redis and Valkey ignore the word that says so.
+    /// The failover is not forced: the target has acknowledged every write, and must refuse if it has lost any since.
+    /// Redis and Valkey ignore the `SYNCED` argument that conveys this.
     pub is_synced: bool,
     /// When the link went down after it had been up.
     pub down_since_ms: Option<u64>,
     state: State,
-    /// When anything last came, or the state began.
+    /// The time of the last input or state change.
     last_io_ms: u64,
     last_ack_ms: u64,
-    /// The stream up to there is on disk here, if there is an append-only file.
+    /// The offset up to which the local append-only file is synced, if there is one.
     pub saved_to: Option<u64>,
-    /// A primary that knows no PSYNC is told no offsets.
+    /// False for a primary without PSYNC, which is sent no offsets.
     knows_positions: bool,
-    /// Why the last stream could not be followed, until a snapshot has got past that.
+    /// Why the last stream could not be applied. Cleared when a snapshot is installed.
     pub refused: Option<String>,
-    /// The pause that came of it, and when the stream before had begun.
+    /// The delay after the last refusal, and the time when the latest stream began.
     refused_pause_ms: u64,
     stream_since_ms: u64,
 }
 
 impl Link {
-    /// A link that connects at the next tick.
+    /// Creates a link that connects at the next tick.
     pub fn new(host: String, port: u16, settings: Settings, resume: Option<Position>, now_ms: u64) -> Link {
         Link {
             host,
@@ -202,7 +206,7 @@ impl Link {
         }
     }
 
-    /// As ROLE names it.
+    /// Returns the state that ROLE reports.
     pub fn state(&self) -> LinkState {
         match self.state {
             State::Waiting { .. } => LinkState::Connect,
@@ -213,7 +217,7 @@ impl Link {
         }
     }
 
-    /// Whether input is for [`Event::Input`].
+    /// Whether received bytes must be passed as [`Event::Input`].
     pub fn takes_input(&self) -> bool {
         matches!(self.state, State::Handshake(_) | State::Announcement | State::Payload(_))
     }
@@ -226,7 +230,8 @@ impl Link {
         self.last_io_ms
     }
 
-    /// Of a snapshot on its way: its size (-1 while that is not announced, 0 if it never is), and what has come.
+    /// Returns an incoming snapshot's size and the bytes received. The size is -1 before the announcement, and 0 if the
+    /// announcement has none.
     pub fn sync_progress(&self) -> Option<(i64, u64)> {
         let (size, received) = match &self.state {
             State::Announcement => return Some((-1, 0)),
@@ -237,13 +242,13 @@ impl Link {
         Some((size.map_or(0, |size| i64::try_from(size).unwrap_or(i64::MAX)), received))
     }
 
-    /// Something came from the primary that needed no `Event::Input`, or it had no chance to say something.
+    /// Resets the timeout, because stream data has arrived or this node has not been reading.
     #[inline]
     pub fn heard(&mut self, now_ms: u64) {
         self.last_io_ms = now_ms;
     }
 
-    /// Takes account of an event; the bytes of an input that are dealt with.
+    /// Handles one event. Returns the number of input bytes consumed.
     pub fn handle(&mut self, event: Event<'_>, now_ms: u64, actions: &mut Vec<Action>) -> usize {
         match event {
             Event::Connected if matches!(self.state, State::Connecting) => {
@@ -266,7 +271,7 @@ impl Link {
             }
             Event::Refused(reason) => self.refuse(reason, now_ms, actions),
             Event::Acknowledge { applied } if self.is_streaming() => self.acknowledge(applied, now_ms, actions),
-            // Of a connection that was given up meanwhile.
+            // Stale events from a connection that has been closed.
             Event::Connected | Event::ConnectFailed(_) | Event::Acknowledge { .. } => {}
         }
         0
@@ -304,7 +309,7 @@ impl Link {
         self.enter(State::Stream, now_ms);
     }
 
-    /// From where a partial resynchronisation is asked for.
+    /// Returns the position from which to request a partial resync, if any.
     fn position(&self) -> Option<&Position> {
         self.resume.as_ref().filter(|_| self.refused.is_none())
     }
@@ -332,7 +337,7 @@ impl Link {
             }
             State::Connecting | State::Handshake(_) | State::Announcement => {}
             State::Payload(_) | State::Installing { is_connected: true, .. } if self.ack_is_due(now_ms) => {
-                // So that the primary sees that we live while we are busy.
+                // A newline shows the primary that this replica is alive while it loads.
                 self.last_ack_ms = now_ms;
                 actions.push(Action::Send(b"\n".to_vec()));
             }
@@ -366,7 +371,7 @@ impl Link {
         actions.push(Action::Connect);
     }
 
-    // Endings
+    // Disconnection
 
     fn ended(&mut self, reason: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
         let reason = reason.unwrap_or("connection lost");
@@ -389,7 +394,7 @@ impl Link {
         }
     }
 
-    /// An attempt has failed: the next one is made after a pause.
+    /// Ends a failed attempt and schedules the next one.
     fn give_up(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         if matches!(self.state, State::Waiting { .. }) {
             return;
@@ -404,18 +409,18 @@ impl Link {
         self.enter(State::Waiting { retry_ms: now_ms + RETRY_MS }, now_ms);
     }
 
-    /// The stream has brought what cannot be followed.
+    /// Closes a stream that cannot be applied and schedules a full sync.
     fn refuse(&mut self, reason: &str, now_ms: u64, actions: &mut Vec<Action>) {
         let waits = matches!(self.state, State::Waiting { .. }) && self.refused.is_some();
         if waits || matches!(self.state, State::Announcement | State::Payload(_) | State::Installing { .. }) {
-            return; // a snapshot comes already, or is to be asked for
+            return; // a snapshot is already arriving or scheduled
         }
         let lasted_ms = now_ms.saturating_sub(self.stream_since_ms);
         let longer_ms = if lasted_ms > self.refused_pause_ms { 0 } else { self.refused_pause_ms * 2 };
         self.refused_pause_ms = longer_ms.clamp(REFUSED_PAUSE_MS, MAX_REFUSED_PAUSE_MS);
         error!(
-            "The master cannot be followed any further: {reason}. The link is closed, so that the data do not differ unnoticed. In {} seconds a full \
-             synchronization is tried, which has what the command did. If this comes again, keep clients from using the command, or upgrade this \
+            "The master cannot be followed any further: {reason}. The link is closed, so that the data cannot diverge unnoticed. In {} seconds a full \
+             synchronization will be tried, which includes the command's effect. If this recurs, keep clients from using the command, or upgrade this \
              node.",
             self.refused_pause_ms / 1000
         );
@@ -430,7 +435,7 @@ impl Link {
         }
     }
 
-    /// A link that was up is down: the next attempt is made at once, before the primary's backlog has moved on.
+    /// Handles the loss of an established link. Reconnects at once, before the primary's backlog moves on.
     fn lost(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         warn!("Connection with master lost.");
         info!("Caching the disconnected master state.");
@@ -460,7 +465,7 @@ impl Link {
                     return consumed + taken.consumed;
                 }
                 State::Handshake(_) | State::Announcement => {}
-                // The rest is the stream's, or nobody's.
+                // The remaining input belongs to the stream or is discarded.
                 State::Waiting { .. } | State::Connecting | State::Installing { .. } | State::Stream => {
                     return consumed;
                 }
@@ -474,7 +479,7 @@ impl Link {
             };
             let line = rest[..end].strip_suffix(b"\r").unwrap_or(&rest[..end]);
             consumed += end + 1;
-            // An empty line only says that the primary is still there.
+            // An empty line is only a keepalive.
             if !line.is_empty() {
                 self.line(line, now_ms, actions);
             }
@@ -496,7 +501,7 @@ impl Link {
         let text = String::from_utf8_lossy(line);
         match step {
             Step::Ping => {
-                // A primary that wants a password is as good.
+                // An authentication error also shows that the primary is alive.
                 let fine = ["+", "-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
                 if !fine.iter().any(|start| text.starts_with(start)) {
                     warn!("Error reply to PING from master: '{text}'");
@@ -522,39 +527,39 @@ impl Link {
         }
     }
 
-    /// Says who we are and what we can.
+    /// Sends AUTH and the REPLCONF commands with this node's address and capabilities.
     fn introduce(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         let settings = &self.settings;
         let mut out = Vec::new();
         let mut steps = Vec::new();
-        let mut say = |step: Step, words: &[&[u8]]| {
+        let mut enqueue = |step: Step, words: &[&[u8]]| {
             write_command(&mut out, words.len(), words.iter().copied());
             steps.push(step);
         };
         match &settings.password {
-            Some(password) if settings.user.is_empty() => say(Step::Auth, &[b"AUTH", password]),
-            Some(password) => say(Step::Auth, &[b"AUTH", &settings.user, password]),
+            Some(password) if settings.user.is_empty() => enqueue(Step::Auth, &[b"AUTH", password]),
+            Some(password) => enqueue(Step::Auth, &[b"AUTH", &settings.user, password]),
             None => {}
         }
         let port = settings.listening_port.to_string();
-        say(Step::Replconf("listening-port"), &[b"REPLCONF", b"listening-port", port.as_bytes()]);
+        enqueue(Step::Replconf("listening-port"), &[b"REPLCONF", b"listening-port", port.as_bytes()]);
         if !settings.announce_ip.is_empty() {
-            say(Step::Replconf("ip-address"), &[b"REPLCONF", b"ip-address", settings.announce_ip.as_bytes()]);
+            enqueue(Step::Replconf("ip-address"), &[b"REPLCONF", b"ip-address", settings.announce_ip.as_bytes()]);
         }
         let capabilities: [&[u8]; 7] = [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", b"basalt-frames"];
-        say(Step::Replconf("capa"), &capabilities[..if settings.frames { 7 } else { 5 }]);
-        say(Step::Replconf("version"), &[b"REPLCONF", b"version", settings.version.as_bytes()]);
+        enqueue(Step::Replconf("capa"), &capabilities[..if settings.frames { 7 } else { 5 }]);
+        enqueue(Step::Replconf("version"), &[b"REPLCONF", b"version", settings.version.as_bytes()]);
         actions.push(Action::Send(out));
         steps.reverse();
         self.enter(State::Handshake(steps), now_ms);
     }
 
-    /// Asks for the stream.
+    /// Sends PSYNC.
     fn ask(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         let offset;
         let mut words: Vec<&[u8]> = match self.position() {
             Some(position) => {
-                // The first byte that we do not have, counted from 1.
+                // The number of the first missing byte, counted from 1.
                 offset = (position.offset + 1).to_string();
                 info!("Trying a partial resynchronization (request {}:{offset}).", position.id);
                 vec![b"PSYNC", position.id.as_bytes(), offset.as_bytes()]
@@ -640,7 +645,7 @@ impl Link {
         self.last_ack_ms = now_ms;
     }
 
-    /// The line before the payload.
+    /// Parses the line that precedes the payload.
     fn announcement(&mut self, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
         let text = String::from_utf8_lossy(line);
         let payload = match line {

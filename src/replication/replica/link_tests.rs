@@ -1,4 +1,4 @@
-//! The link against a scripted primary, its answers cut at every byte.
+//! Tests the link against a scripted primary whose replies are split at every byte.
 
 use super::*;
 use crate::resp::parser::{Limits, Parsed, Parser};
@@ -12,7 +12,7 @@ struct Peer {
     now_ms: u64,
     /// Sent by the primary and not consumed.
     input: Vec<u8>,
-    /// Sent by the replica, as words; and all other actions.
+    /// The commands that the replica sent, as text. `done` holds all other actions.
     said: Vec<String>,
     done: Vec<Action>,
     payload: Vec<u8>,
@@ -58,7 +58,7 @@ impl Peer {
         self.handle(Event::Tick { applied: 77 });
     }
 
-    /// The primary says something, which arrives in pieces.
+    /// Delivers bytes from the primary, in pieces.
     fn hear(&mut self, bytes: impl AsRef<[u8]>) {
         for piece in bytes.as_ref().chunks(self.piece) {
             self.input.extend_from_slice(piece);
@@ -188,7 +188,7 @@ fn a_full_resync_of_a_size() {
     assert_eq!(peer.take_done().last(), Some(&Action::End));
 }
 
-/// Offsets are added to from there on.
+/// The initial offset must leave room for the stream to grow.
 #[test]
 fn an_offset_that_leaves_no_room_for_a_stream_is_none() {
     for (offset, taken) in [(MAX_FIRST_OFFSET, true), (MAX_FIRST_OFFSET + 1, false), (u64::MAX, false)] {
@@ -281,7 +281,7 @@ fn silence_ends_every_state() {
         peer.tick(limit);
         assert_eq!(peer.take_done(), [], "after {stage:?}");
         peer.tick(1);
-        // A stream that was there is asked for again at once.
+        // An established stream is requested again at once.
         let resumes = stage.contains(&"+CONTINUE\r\n").then_some(Action::Connect);
         let expected: Vec<Action> = std::iter::once(Action::Close).chain(resumes).collect();
         assert_eq!(peer.take_done(), expected, "after {stage:?}");
@@ -352,7 +352,7 @@ fn a_failover_is_asked_for_once() {
     }
 }
 
-/// What a refused stream ends with: the pause until a snapshot is asked for, as there is no other way past what it brought.
+/// Refuses the stream and returns the delay until the link requests a snapshot, the only way past the bad command.
 fn refused(peer: &mut Peer) -> u64 {
     peer.handle(Event::Refused("it has sent the command 'JSON.DEL'"));
     assert_eq!(peer.take_done(), [Action::Close]);
@@ -382,7 +382,7 @@ fn a_stream_that_cannot_be_followed_is_not_asked_for_again() {
     peer.hear("+CONTINUE\r\n");
     peer.take_done();
     assert_eq!(refused(&mut peer), REFUSED_PAUSE_MS);
-    // Also not when the snapshot does not get here.
+    // The stream is not requested again even if the snapshot fails to arrive.
     peer.handle(Event::Ended(None));
     peer.tick(RETRY_MS);
     assert_eq!(peer.take_done(), [Action::Close, Action::Connect]);

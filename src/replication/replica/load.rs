@@ -1,14 +1,14 @@
-//! A snapshot on its way from the primary's bytes to the shards.
+//! Parses an incoming snapshot and distributes its records to the shards.
 //!
 //! Invariants
-//! - every record goes to the shard that owns its key; those of one database that follow each other travel together
-//! - bytes that shards have and have not taken in are bounded by [`IN_FLIGHT_BYTES`] and what one call of [`Loader::feed`] adds: whoever feeds
-//!   asks [`Loader::is_full`] first
-//! - a snapshot is complete only when [`Loader::finish`] has said so: up to its end mark, its checksum right
+//! - Every record goes to the shard that owns its key. Consecutive records of one database are sent together.
+//! - Bytes that the shards have not loaded yet are bounded by [`IN_FLIGHT_BYTES`] plus one call of [`Loader::feed`].
+//!   The caller checks [`Loader::is_full`] first.
+//! - A snapshot is complete only when [`Loader::finish`] succeeds: the end mark was reached and the checksum is right.
 //!
-//! The form is told by the first byte: an RDB stream, or the frames of a Basalt, which travel unopened.
+//! The first byte identifies the format: an RDB stream, or Basalt's frames, which are forwarded without decoding.
 //!
-//! No sockets, no files, no clock.
+//! No sockets, files or clock.
 
 use std::collections::VecDeque;
 
@@ -22,31 +22,31 @@ use crate::shard::loading::{LIBRARIES_SHARD, Parcel};
 use crate::slots;
 use crate::slots::SlotMap;
 
-/// Bytes of records that shards may hold and have not taken in.
+/// The limit on record bytes that the shards have not loaded yet.
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
-/// Bytes of records that leave together.
+/// The size at which a shard's records are sent as one parcel.
 const PARCEL_BYTES: usize = 128 * 1024;
 
-/// What a frame of the other form begins with.
+/// The first byte of the frame format.
 const FIRST_OF_FRAMES: u8 = b'B';
 
-/// Where in a replication stream data were taken.
+/// The replication stream position at which a snapshot was taken.
 #[derive(Clone, Debug)]
 pub struct Placed {
     pub id: String,
     pub offset: u64,
-    /// The database that the stream is in there.
+    /// The stream's selected database at that position.
     pub db: u16,
 }
 
-/// Why a snapshot is of no use.
+/// Why a snapshot cannot be loaded.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LoadError {
-    /// The bytes are not what they should be.
+    /// The bytes are malformed.
     Damaged(Error),
-    /// It has keys in a database that this node does not have.
+    /// The snapshot has keys in a database that this node does not have.
     NoSuchDatabase { database: u64, offset: u64 },
-    /// There is something behind its end.
+    /// Bytes follow the end of the snapshot.
     Trailing { offset: u64 },
 }
 
@@ -57,7 +57,9 @@ impl std::fmt::Display for LoadError {
             LoadError::NoSuchDatabase { database, offset } => {
                 write!(f, "at byte {offset}: database {database} is beyond what 'databases' allows; raise it")
             }
-            LoadError::Trailing { offset } => write!(f, "at byte {offset}: the data goes on behind its end"),
+            LoadError::Trailing { offset } => {
+                write!(f, "at byte {offset}: unexpected bytes follow the end of the data")
+            }
         }
     }
 }
@@ -70,19 +72,19 @@ impl From<Error> for LoadError {
     }
 }
 
-/// Records for one shard that have not left.
+/// Records for one shard that have not been sent yet.
 #[derive(Default)]
 struct Run {
     database: u16,
     bytes: Vec<u8>,
-    /// Where in the snapshot the first of them is.
+    /// The snapshot offset of the first record.
     offset: u64,
 }
 
-/// What is known of a snapshot that is complete.
+/// Facts about a complete snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// The database that the stream behind it is in.
+    /// The selected database of the stream that follows the snapshot.
     pub stream_database: u16,
     pub keys: u64,
 }
@@ -101,22 +103,23 @@ pub struct Loader {
     database: u16,
     slots: SlotMap,
     runs: Vec<Run>,
-    /// Libraries of functions, which leave together at the end.
+    /// Function libraries, which are sent together at the end.
     libraries: Vec<Vec<u8>>,
-    /// What is to be posted, for each the shard.
+    /// Parcels to post, each with its shard.
     pub ready: VecDeque<(usize, Parcel)>,
-    /// Bytes in `ready` and with the shards.
+    /// Bytes in `ready`, plus those that the shards have not confirmed.
     in_flight: usize,
-    /// Bytes of the snapshot that were taken.
+    /// The number of snapshot bytes fed so far.
     pub taken: u64,
     summary: Summary,
-    /// Keys that expire before that time are counted. They are loaded all the same, so that replicas are told when they are removed.
+    /// Keys that expire before this time are counted in `expired`. They are still loaded, so that their removal is
+    /// propagated to replicas.
     pub expired_before_ms: u64,
     pub expired: u64,
-    /// What an RDB file tells of its place in a replication stream.
+    /// The replication position from the RDB file's auxiliary fields.
     replication_id: Option<String>,
     replication_offset: Option<u64>,
-    /// For a frame that is opened here.
+    /// A buffer for frames that are decoded here.
     scratch: Vec<u8>,
     /// Nothing is loaded, so nothing is logged.
     only_counts: bool,
@@ -159,30 +162,30 @@ impl Loader {
         Ok(self.summary.keys)
     }
 
-    /// Where the data were taken, if the file says so.
+    /// Returns the snapshot's stream position, if the file records one.
     pub fn placed(&self) -> Option<Placed> {
         let (id, offset) = self.replication_id.clone().zip(self.replication_offset)?;
         Some(Placed { id, offset, db: self.summary.stream_database })
     }
 
-    /// Shards have other slots. Only before anything is fed.
+    /// Replaces the slot map. Call it only before anything is fed.
     pub fn set_slots(&mut self, slots: SlotMap) {
         debug_assert_eq!(self.taken, 0);
         self.runs.resize_with(slots.cores(), Run::default);
         self.slots = slots;
     }
 
-    /// Whether nothing should be fed before shards have taken in more.
+    /// Whether feeding must pause until the shards have loaded more.
     pub fn is_full(&self) -> bool {
         self.in_flight >= IN_FLIGHT_BYTES
     }
 
-    /// Whether shards have taken in everything that was posted.
+    /// Whether the shards have loaded everything that was posted.
     pub fn is_taken_in(&self) -> bool {
         self.in_flight == 0
     }
 
-    /// A shard has taken in a parcel of so many bytes.
+    /// Records that a shard has loaded a parcel of `bytes` bytes.
     pub fn taken_in(&mut self, bytes: usize) {
         debug_assert!(bytes <= self.in_flight);
         self.in_flight = self.in_flight.saturating_sub(bytes);
@@ -200,7 +203,7 @@ impl Loader {
         }
         self.taken += input.len() as u64;
         let mut rest = input;
-        // Taken out, as its items borrow from it.
+        // Move the reader out of `self`, because its items borrow from it.
         let mut form = std::mem::replace(&mut self.form, SnapshotReader::Unknown);
         let fed = match &mut form {
             SnapshotReader::Rdb(reader) => self.feed_rdb(reader, &mut rest),
@@ -212,9 +215,9 @@ impl Loader {
         if rest.is_empty() { Ok(()) } else { Err(LoadError::Trailing { offset: self.taken - rest.len() as u64 }) }
     }
 
-    /// No more bytes come: what is left leaves for the shards.
+    /// Ends the input, validates the snapshot's end, and flushes the remaining records.
     pub fn finish(&mut self) -> Result<Summary, LoadError> {
-        // Taken out, as its items borrow from it.
+        // Move the reader out of `self`, because its items borrow from it.
         let mut form = std::mem::replace(&mut self.form, SnapshotReader::Unknown);
         match &mut form {
             SnapshotReader::Rdb(reader) => {
@@ -232,7 +235,7 @@ impl Loader {
         Ok(self.flush())
     }
 
-    /// What was read so far leaves for the shards.
+    /// Queues all buffered records for the shards.
     pub fn flush(&mut self) -> Summary {
         for shard in 0..self.runs.len() {
             self.dispatch(shard);
@@ -252,7 +255,7 @@ impl Loader {
         Ok(())
     }
 
-    /// What stands in the snapshot up to an offset.
+    /// Handles an RDB item that ends at offset `end`.
     #[inline]
     fn item(&mut self, item: &Item<'_>, end: u64) -> Result<(), LoadError> {
         match item {
@@ -273,7 +276,7 @@ impl Loader {
                 FrameItem::Preamble(preamble) => {
                     let database = u16::try_from(preamble.stream_db).ok().filter(|database| *database < self.databases);
                     self.summary.stream_database = database.unwrap_or(0);
-                    info!("About {} keys come in frames, from {} shards", preamble.keys, preamble.shards);
+                    info!("Loading about {} keys in frames from {} shards", preamble.keys, preamble.shards);
                 }
                 FrameItem::Frame(frame) => self.frame(frame)?,
                 FrameItem::End(_) => {}
@@ -292,7 +295,7 @@ impl Loader {
         }
     }
 
-    /// Something the writer tells of itself.
+    /// Handles an auxiliary field.
     fn note(&mut self, key: &[u8], value: &[u8]) {
         let text = String::from_utf8_lossy(value);
         match key {
@@ -332,7 +335,7 @@ impl Loader {
         }
     }
 
-    /// A frame whose slots all belong to one shard goes there as it is; any other is opened here.
+    /// Forwards a frame unchanged if one shard owns all its slots, and otherwise decodes it here.
     fn frame(&mut self, frame: Frame) -> Result<(), LoadError> {
         if let Some(code) = frame.library()? {
             self.libraries.push(code.to_vec());

@@ -1,4 +1,4 @@
-//! The loader over streams that are cut in pieces, damaged, or of another number of shards.
+//! Tests the loader with snapshots that are split, damaged, or from a different number of shards.
 
 use super::*;
 use crate::keyspace::StrRef;
@@ -46,7 +46,7 @@ fn rdb(keys: usize) -> Vec<u8> {
 /// Keys with their databases.
 type Loaded = Vec<(u16, Vec<u8>)>;
 
-/// Loads in pieces; every key with its database, and the summary.
+/// Loads `bytes` in pieces. Returns every key with its database, and the summary.
 fn load(bytes: &[u8], piece: usize) -> Result<(Loaded, Summary), LoadError> {
     let mut loader = Loader::new(SlotMap::even(SHARDS), 16, MAX, true);
     let mut found = Vec::new();
@@ -102,7 +102,7 @@ fn an_rdb_stream_goes_to_the_shards_that_own_its_keys() {
 fn frames_travel_whole_or_are_opened() {
     let (mut encoder, mut totals) = (FrameEncoder::default(), Totals::default());
     let mut bytes = Preamble { databases: 16, shards: 2, keys: 10, stream_db: 7 }.encode();
-    // One with keys of one shard, one with keys of all.
+    // One frame has the keys of one shard, the other has keys of all shards.
     let of_first: Vec<usize> = (0..1000).filter(|n| SlotMap::even(SHARDS).core_of_key(&key(*n)) == 0).collect();
     let rest: Vec<usize> = (0..1000).filter(|n| !of_first.contains(n)).collect();
     let last_of_first = SlotMap::even(SHARDS).range_of(0).end - 1;
@@ -133,8 +133,8 @@ fn what_is_cut_or_damaged_is_refused() {
         damaged[at] ^= 0x55;
         assert!(load(&damaged, 100).is_err(), "damaged at {at}");
     }
-    let behind = [&bytes[..], b"x"].concat();
-    assert_eq!(load(&behind, 100).err(), Some(LoadError::Trailing { offset: bytes.len() as u64 }));
+    let with_trailer = [&bytes[..], b"x"].concat();
+    assert_eq!(load(&with_trailer, 100).err(), Some(LoadError::Trailing { offset: bytes.len() as u64 }));
     let mut loader = Loader::new(SlotMap::even(SHARDS), 3, MAX, true);
     assert!(matches!(loader.feed(&bytes), Err(LoadError::NoSuchDatabase { database: 3, .. })));
 }

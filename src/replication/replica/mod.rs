@@ -1,18 +1,20 @@
-//! Being a replica: the link to a primary, its snapshot, and its stream of commands.
+//! The replica's side of replication: the link to a primary, its snapshot, and its command stream.
 //!
-//! What it promises
-//! - the data are at every moment those of the primary at one offset, as far as each shard has come; what is told as applied is so on all shards
-//! - keys change in the order of the stream, and a MULTI block or a command over several shards is seen as a whole or not at all
-//! - a link may break at any byte: what is not whole has had no effect, and the next link goes on where the last whole unit ended
-//! - a snapshot takes the place of the data on all shards at one moment, complete and checked, or not at all
-//! - a snapshot that has arrived whole is loaded even if the primary dies; a change of role waits for it, unless the
-//!   old data are still there
-//! - a watched replica does not copy a primary that has restarted empty ([`guard`])
-//! - memory for what has come and is not dealt with is bounded; beyond, the primary is not read
+//! Invariants
+//! - Each shard's data always equals the primary's at the offset that the shard has reached. The reported applied
+//!   offset holds on all shards.
+//! - Keys change in stream order, and a MULTI block or a cross-shard command is visible entirely or not at all.
+//! - A link may break at any byte. An incomplete unit has no effect, and the next link resumes after the last complete
+//!   unit.
+//! - A snapshot replaces the data on all shards atomically, complete and verified, or not at all.
+//! - A completely received snapshot is loaded even if the primary dies. A role change waits for it, unless the old data
+//!   is still there.
+//! - A watched replica does not copy a primary that has restarted empty ([`guard`]).
+//! - Memory for unprocessed input is bounded. At the bound, the primary is not read.
 //!
-//! From the outside in: [`io`] has the socket, the shards' messages and the clock; `sync` takes a full resynchronisation from stage to stage, with
-//! [`load`] for what is in the snapshot and `spool` for its file. [`link`] (with [`payload`]), [`stream`], [`apply`] and [`load`] are state machines
-//! without sockets, clocks or threads.
+//! [`io`] has the socket, the shard messages and the clock. `sync` drives the stages of a full resync, using [`load`]
+//! for the snapshot's content and `spool` for its file. [`link`] (with [`payload`]), [`stream`], [`apply`] and [`load`]
+//! are state machines without sockets, clocks or threads.
 
 pub mod apply;
 pub mod guard;

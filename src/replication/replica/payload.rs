@@ -1,16 +1,15 @@
-//! Where a snapshot ends in what the primary sends: after so many bytes, or at a mark that it announced.
+//! Finds the end of a snapshot in the primary's bytes: after an announced length, or at an announced EOF mark.
 //!
 //! Invariants
-//! - bytes that may be the beginning of the mark are not taken: they are presented again with what follows them
-//! - nothing behind the end is taken
+//! - Bytes that may be the start of the mark are not consumed. They are presented again with the bytes that follow.
+//! - Nothing after the end is consumed.
 //!
-//! Knows nothing of what the bytes mean.
+//! Knows nothing about the meaning of the bytes.
 
 /// Length of the mark, Redis's `CONFIG_RUN_ID_SIZE`.
 pub const MARK_BYTES: usize = 40;
 
-/// A mark and how far a search may move on at each byte that stands in the place of its last one (Horspool): in a stream of
-/// arbitrary bytes most steps are as long as the mark.
+/// An EOF mark with its Horspool skip table. On arbitrary data, most steps skip the whole length of the mark.
 struct Mark {
     bytes: [u8; MARK_BYTES],
     steps: Box<[u8; 256]>,
@@ -39,7 +38,7 @@ impl Mark {
 }
 
 enum End {
-    /// So many bytes are still to come.
+    /// The number of bytes still to come.
     Length(u64),
     Mark(Mark),
 }
@@ -47,7 +46,7 @@ enum End {
 /// The payload of one snapshot.
 pub struct Payload {
     end: End,
-    /// Its size, if that was announced.
+    /// The payload's size, if it was announced.
     pub size: Option<u64>,
     /// Bytes taken so far.
     pub received: u64,
@@ -56,9 +55,9 @@ pub struct Payload {
 /// What [`Payload::take`] found in the input.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Taken {
-    /// Bytes of the payload, from the input's first on.
+    /// The number of payload bytes at the start of the input.
     pub payload: usize,
-    /// Bytes that are dealt with, the mark included.
+    /// The number of bytes consumed, including the mark.
     pub consumed: usize,
     pub ended: bool,
 }
@@ -99,7 +98,7 @@ mod tests {
 
     const MARK: &[u8; MARK_BYTES] = b"0123456789abcdef0123456789abcdef01234567";
 
-    /// Feeds `input` in pieces; the payload, and how much was consumed in all.
+    /// Feeds `input` in pieces. Returns the payload, the bytes consumed, and whether the end was found.
     fn receive(mut payload: Payload, input: &[u8], mut piece: impl FnMut() -> usize) -> (Vec<u8>, usize, bool) {
         let (mut got, mut from, mut to) = (Vec::new(), 0, 0);
         while to < input.len() {

@@ -1,4 +1,5 @@
-//! What a replica has to do while slots of the node change their core: the stream rests, and whoever gives keys to cores goes by the new map.
+//! A replica's part in moving slots between shards: it pauses the stream, and routes keys by the new slot map
+//! afterwards.
 
 use super::late_reads::Late;
 use crate::replication::Replication;
@@ -8,7 +9,7 @@ use crate::shard::slot_moves::Hindrance;
 use crate::slots::SlotMap;
 
 impl Replication {
-    /// Takes nothing more from the stream; what is still under way to shards.
+    /// Pauses the stream. Returns the work in flight that still prevents the move, if any.
     pub(in crate::replication) fn rest_stream(&mut self) -> Option<Hindrance> {
         if self.is_restoring() || self.migrations.is_importing() {
             return Some(Hindrance::Loading);
@@ -21,7 +22,7 @@ impl Replication {
         (!replica.applier.is_idle()).then_some(Hindrance::Commands)
     }
 
-    /// Shards have other slots. A snapshot of the primary may be on its way, and no shard knows of it yet.
+    /// Installs a new slot map. A snapshot may be arriving, but no shard has received any of it yet.
     pub(in crate::replication) fn take_slots(&mut self, slots: &SlotMap) {
         self.replica.applier.set_slots(slots.copy());
         if let Some(sync) = &mut self.replica.sync {
@@ -29,7 +30,7 @@ impl Replication {
         }
     }
 
-    /// `answer` is told behind what has come of the stream by now.
+    /// Resumes the stream. `answer` is sent after the stream data that has already arrived.
     pub(in crate::replication) fn resume_stream(&mut self, io: &mut ShardIo, answer: Answer<()>) {
         self.replica.applier.rests = false;
         self.catch_up(io);

@@ -1,14 +1,14 @@
-//! The file that a snapshot is written to before it replaces the data, in the working directory, which is `dir`.
+//! The temporary file in `dir` to which a replica writes a snapshot before loading it.
 //!
 //! Invariants
-//! - the file loses its name as soon as it is open, so nothing stays behind however the process ends
-//! - it is written first, and read from its beginning then
+//! - The file is unlinked as soon as it is open, so nothing remains however the process ends.
+//! - It is written completely, then read from the start.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
-/// Names that are tried when one is taken.
+/// The number of file names to try.
 const TRIES: u64 = 5;
 
 pub struct Spool {
@@ -16,7 +16,7 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Makes a file that was not there.
+    /// Creates a new file, never reusing an existing one.
     pub fn create(directory: &Path, unix_s: u64) -> io::Result<Spool> {
         let mut last = io::Error::from(ErrorKind::AlreadyExists);
         for later in 0..TRIES {
@@ -34,12 +34,12 @@ impl Spool {
         self.file.write_all(bytes)
     }
 
-    /// All is written: reading begins.
+    /// Switches from writing to reading.
     pub fn rewind(&mut self) -> io::Result<()> {
         self.file.seek(SeekFrom::Start(0)).map(drop)
     }
 
-    /// Fills `buffer` with the next bytes; how many there were, 0 at the end.
+    /// Reads the next bytes into `buffer`. Returns their number, or 0 at the end.
     pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.file.read(buffer) {

@@ -1,10 +1,10 @@
-//! Of which history a replica's data are, and up to where: from here a new link may go on.
+//! Tracks whether a replica's data matches a known replication position, from which a new link can resume.
 //!
 //! Invariants
-//! - a position is reported only while the data are those of that position
-//! - while a snapshot is taking the place of the data no position is reported; afterwards it is the snapshot's
+//! - A position is reported only while the data matches it.
+//! - No position is reported while a snapshot is replacing the data. Afterwards the position is the snapshot's.
 //!
-//! Knows nothing of links or shards.
+//! Knows nothing about links or shards.
 
 use super::link::Position;
 use crate::base::random::random_hex;
@@ -12,12 +12,12 @@ use crate::journal::stream::Stream;
 
 #[derive(Default)]
 pub enum Standing {
-    /// The data are those at the end of the node's own stream.
+    /// The data matches the end of the node's own stream.
     #[default]
     Known,
-    /// A command of the primary has failed here, so the data belong to no history.
+    /// A command from the primary has failed here, so the data belongs to no history.
     Differs,
-    /// The data were dropped for a snapshot that has not been installed.
+    /// The data was dropped for a snapshot that has not been installed.
     Dropped,
     /// The shards are installing a snapshot. The stream after it continues in `database`.
     Replacing { position: Option<Position>, database: u16 },
@@ -28,29 +28,29 @@ impl Standing {
         matches!(self, Standing::Known)
     }
 
-    /// What the node reports for an offset in its primary's stream: 0 unless it holds the data up to there.
+    /// Returns the stream offset to report: `offset`, or 0 if the position is unknown.
     pub fn reported(&self, offset: u64) -> u64 {
         if self.is_known() { offset } else { 0 }
     }
 
-    /// The snapshot is installed. Returns its position, and the database in which the stream continues.
+    /// Records that the snapshot is installed. Returns its position and the database in which the stream continues.
     pub fn replaced(&mut self) -> Option<(Position, u16)> {
         let Standing::Replacing { position, database } = self else { return None };
-        // A primary that knows no positions cannot be resumed from, and neither can we.
+        // If the primary reported no position, start a fresh history, from which no partial resync is possible.
         let replaced = (position.take().unwrap_or_else(|| Position { id: random_hex(), offset: 0 }), *database);
         *self = Standing::Known;
         Some(replaced)
     }
 
-    /// Whether a snapshot is about to take the place of the data.
+    /// Whether a snapshot is about to replace the data.
     pub fn is_being_replaced(&self) -> bool {
         matches!(self, Standing::Replacing { .. })
     }
 
-    /// From where a link can go on; `stream` is the node's own.
+    /// Returns the position from which a link can resume. `stream` is the node's own stream.
     pub fn resume(&self, stream: &Stream) -> Option<Position> {
         let history = stream.history();
-        let is_told = self.is_known() && stream.backlog().is_some();
-        is_told.then(|| Position { id: history.id().to_owned(), offset: history.offset() })
+        let has_position = self.is_known() && stream.backlog().is_some();
+        has_position.then(|| Position { id: history.id().to_owned(), offset: history.offset() })
     }
 }

@@ -1,15 +1,15 @@
-//! The primary's stream of commands, cut into units: a single command, or a MULTI block as a whole.
+//! Splits the primary's command stream into units: single commands and whole MULTI blocks.
 //!
 //! Invariants
-//! - the offset counts every byte of every unit that was consumed, as the primary counts them, and nothing of one that was not
-//! - a unit is presented whole, again and again until it is consumed; bytes of an unfinished one have no effect, so that a link may be
-//!   lost at any byte
-//! - consumed bytes are handed out once and verbatim, by [`Stream::drain`]
+//! - The offset counts every byte of every consumed unit, as the primary does, and no byte of an unconsumed one.
+//! - A unit is presented whole, and repeatedly until it is consumed. An incomplete unit has no effect, so the link may
+//!   break at any byte.
+//! - [`Stream::drain`] returns consumed bytes once and verbatim.
 //!
-//! Bytes lie where they were received: the buffer is lent to the kernel, arguments are slices of it. A large value has an allocation of its own,
-//! and is lent in turn.
+//! Bytes stay where they were received: the buffer is lent to the kernel, and arguments are slices of it. A large value
+//! has its own allocation, which is lent in the same way.
 //!
-//! Knows nothing of keys, shards or sockets.
+//! Knows nothing about keys, shards or sockets.
 
 use std::collections::VecDeque;
 
@@ -20,23 +20,23 @@ use crate::resp::parser::{Limits, Parsed, Parser, ProtocolError};
 use crate::resp::{Args, OwnedArgs, Span};
 use crate::shard::limits::MAX_STRING_BYTES;
 
-/// Room for one receive.
+/// The buffer space for one receive.
 pub const RECEIVE_BYTES: usize = 128 * 1024;
-/// A buffer that has grown beyond this is given back when it is empty.
+/// A larger buffer is shrunk when it is empty.
 const KEEP_BYTES: usize = 1024 * 1024;
-/// Bytes of one unit that spans can address, less what a receive may add. `client-query-buffer-limit` is for clients: what the primary has accepted is
-/// taken, as in Redis.
+/// The maximum size of a unit: what spans can address, less room for one more receive. As in Redis,
+/// `client-query-buffer-limit` does not apply to commands that the primary has accepted.
 const MAX_UNIT_BYTES: usize = 1 << 31;
 
 /// Why the stream cannot be followed any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamError {
     Protocol(ProtocolError),
-    /// A MULTI block of more bytes than this node can take.
+    /// A MULTI block exceeds this size limit.
     TooLargeBlock(usize),
     /// SELECT of a database that this node does not have.
     NoSuchDatabase,
-    /// In a file: a line begins with this byte, and is neither a command nor a note.
+    /// In a file: a line starts with this byte, and is neither a command nor an annotation.
     NoCommand(u8),
 }
 
@@ -63,12 +63,12 @@ impl From<ProtocolError> for StreamError {
     }
 }
 
-/// What the next unit is.
+/// The next unit of the stream.
 #[derive(Clone, Copy)]
 pub enum Unit<'a> {
-    /// It changes nothing here: PING, SELECT, an empty line, a block that was discarded.
+    /// A unit without effect on the data: PING, SELECT, an empty line, or a discarded block.
     Nothing,
-    /// The primary wants to be told how much of what came before this is applied.
+    /// The primary requests an acknowledgement of everything before this unit.
     GetAck,
     Command {
         args: Args<'a>,
@@ -77,7 +77,7 @@ pub enum Unit<'a> {
     Block(Block<'a>),
 }
 
-/// MULTI to EXEC.
+/// A transaction, from MULTI to EXEC.
 #[derive(Clone, Copy)]
 pub struct Block<'a> {
     buf: &'a [u8],
@@ -96,7 +96,7 @@ struct Queued {
 }
 
 impl<'a> Block<'a> {
-    /// The commands between MULTI and EXEC, SELECT left out.
+    /// Iterates over the commands between MULTI and EXEC with their databases, skipping SELECT.
     pub fn commands(self) -> impl Iterator<Item = (Args<'a>, u16)> {
         self.commands.iter().map(move |queued| {
             let spans = &self.spans[queued.first_span as usize..(queued.first_span + queued.spans) as usize];
@@ -105,7 +105,7 @@ impl<'a> Block<'a> {
     }
 }
 
-/// What a word of the stream means to the stream itself.
+/// The commands that the stream parser handles itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Word {
     Ping,
@@ -120,7 +120,7 @@ enum Word {
 
 #[inline]
 fn word(name: &[u8]) -> Word {
-    // Lengths that most commands do not have come first.
+    // Dispatch on the length first, which rules out most commands.
     let (name_of_length, meaning): (&[u8], Word) = match name.len() {
         4 if name[0] | 0x20 == b'p' => (b"ping", Word::Ping),
         4 => (b"exec", Word::Exec),
@@ -134,7 +134,7 @@ fn word(name: &[u8]) -> Word {
     if name.eq_ignore_ascii_case(name_of_length) { meaning } else { Word::Other }
 }
 
-/// What has been found to be the next unit.
+/// The kind of the unit that has been parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Found {
     Nothing,
@@ -160,7 +160,7 @@ impl Queue {
         self.bigs.clear();
     }
 
-    /// Adds a command whose arguments lie `offset` bytes behind the beginning of the block.
+    /// Adds a command that starts `offset` bytes into the block.
     fn push(&mut self, args: &Args<'_>, offset: usize, in_place: bool, database: u16) {
         let (first_span, first_big) = (self.spans.len(), self.bigs.len());
         let (_, spans, _) = args.parts();
@@ -182,7 +182,7 @@ impl Queue {
     }
 }
 
-/// A large value that stands before the byte of the buffer at this place.
+/// A separately allocated large value that belongs before buffer position `at`.
 struct Splice {
     at: usize,
     bytes: Bytes,
@@ -194,48 +194,48 @@ enum Lent {
     LargeValue,
 }
 
-/// The stream behind the last consumed unit, and how far it is consumed.
+/// The parser state: the unconsumed input and the consumed offset.
 pub struct Stream {
     buf: Vec<u8>,
-    /// Bytes consumed and handed out, consumed, and parsed as the next unit: the borders within the buffer, ascending.
+    /// Ascending positions in `buf`: the ends of the drained bytes, the consumed bytes, and the parsed bytes.
     drained: usize,
     start: usize,
     parsed: usize,
     splices: Vec<Splice>,
-    /// Splices before `start`.
+    /// The number of splices before `start`.
     consumed_splices: usize,
-    /// Where the large values of the command being read stand.
+    /// The buffer positions of the large values of the command being parsed.
     large_at: Vec<usize>,
     parser: Parser,
     queue: Queue,
     found: Option<Found>,
     failed: Option<StreamError>,
-    /// Bytes consumed, and received, since the history began.
+    /// The replication offsets up to which bytes are consumed and received.
     offset: u64,
     received: u64,
-    /// The database of what was consumed last, and of what is parsed last.
+    /// The selected database at the consumed offset, and at the parse position.
     database: u16,
     parsed_database: u16,
     limits: Limits,
     max_block_bytes: usize,
     databases: u16,
-    /// What is lent out, and how many bytes it held.
+    /// The buffer that is lent out, and its length at that time.
     lent: Option<(Lent, usize)>,
-    /// It comes from a file, in which lines between commands may begin with `#`: they are no part of it.
+    /// The input is a file, whose `#` annotation lines are not part of the stream.
     has_notes: bool,
-    /// The last two of them that name a history, and where it begins.
+    /// The last two replication IDs named by annotations, with their start offsets.
     noted: VecDeque<(String, u64)>,
-    /// The last of them, times aside, was [`Annotation::Closed`].
+    /// The last annotation other than a timestamp was [`Annotation::Closed`].
     is_closed: bool,
     has_foreign_commands: bool,
-    /// Bytes of notes within the block that is not consumed.
+    /// Bytes of annotations inside the unconsumed block.
     block_note_bytes: usize,
-    /// Commands about slot migrations, which are no units. Whoever takes units takes these too.
+    /// Slot migration commands, which are not units. The consumer of units drains these too.
     pub migration_notes: Vec<OwnedArgs>,
 }
 
 impl Stream {
-    /// The stream from `offset` on, where `database` is selected.
+    /// Creates a stream that starts at `offset`, with `database` selected.
     pub fn new(offset: u64, database: u16) -> Stream {
         Stream {
             buf: Vec::new(),
@@ -266,32 +266,33 @@ impl Stream {
         }
     }
 
-    /// It comes from an append-only file, which has notes between commands.
+    /// Makes the parser skip annotations, for input from an append-only file.
     pub fn pass_over_notes(&mut self) {
         self.has_notes = true;
     }
 
-    /// The last histories that notes have named since this was asked, and from which offset on.
+    /// Takes the last replication IDs named by annotations since the previous call, with their start offsets.
     pub fn take_noted(&mut self) -> VecDeque<(String, u64)> {
         std::mem::take(&mut self.noted)
     }
 
-    /// Whether another server has appended to the file. [`Stream::take_noted`] then has only the histories named after its commands.
+    /// Whether another server has appended to the file. [`Stream::take_annotated_ids`] then returns only the IDs named
+    /// after its commands.
     pub fn has_foreign_commands(&self) -> bool {
         self.has_foreign_commands
     }
 
-    /// How many databases the node has.
+    /// Sets the number of databases that SELECT may name.
     pub fn set_databases(&mut self, databases: u16) {
         self.databases = databases;
     }
 
-    /// Bytes consumed since the history began.
+    /// Returns the replication offset after the last consumed unit.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Bytes received since the history began.
+    /// Returns the replication offset after the last received byte.
     pub fn received_offset(&self) -> u64 {
         self.received
     }
@@ -311,14 +312,16 @@ impl Stream {
         (self.received - self.offset) as usize
     }
 
-    /// The same with the notes among them: how far back in its file the last consumed unit ends.
+    /// Returns the unconsumed bytes including annotations: the distance in the file back to the end of the last
+    /// consumed unit.
     pub fn pending_file_bytes(&self) -> u64 {
         (self.pending_bytes() + self.block_note_bytes) as u64
     }
 
     // Receiving
 
-    /// Lends the memory to receive into, and the most bytes to be received. Not before everything consumed is drained.
+    /// Lends out a receive buffer, with the maximum number of bytes to receive. All consumed bytes must be drained
+    /// first.
     pub fn lend(&mut self) -> (Vec<u8>, usize) {
         if let Some(large) = self.parser.large()
             && !large.is_full()
@@ -333,7 +336,7 @@ impl Stream {
         (std::mem::take(&mut self.buf), RECEIVE_BYTES)
     }
 
-    /// Takes back what was lent.
+    /// Takes back the buffer from [`Stream::lend`].
     pub fn put_back(&mut self, buffer: Vec<u8>) {
         let Some((lent, held)) = self.lent.take() else { return };
         self.received += (buffer.len() - held) as u64;
@@ -375,7 +378,7 @@ impl Stream {
 
     // Units
 
-    /// The next unit, if it is here in full. The same again until [`Stream::consume`].
+    /// Returns the next unit if it is complete. The same unit is returned until [`Stream::consume`].
     #[inline]
     pub fn unit(&mut self) -> Result<Option<Unit<'_>>, StreamError> {
         let found = match self.found {
@@ -400,7 +403,7 @@ impl Stream {
         }))
     }
 
-    /// Bytes of the unit that [`Stream::unit`] has found.
+    /// Returns the length of the unit that [`Stream::unit`] has found.
     #[inline]
     pub fn unit_bytes(&self) -> usize {
         let plain = self.parsed - self.start;
@@ -410,7 +413,7 @@ impl Stream {
         plain + self.splices[self.consumed_splices..].iter().map(|splice| splice.bytes.len()).sum::<usize>()
     }
 
-    /// Goes on behind the unit that [`Stream::unit`] has found.
+    /// Advances past the unit that [`Stream::unit`] has found.
     #[inline]
     pub fn consume(&mut self) {
         debug_assert!(self.found.is_some());
@@ -422,7 +425,7 @@ impl Stream {
         self.block_note_bytes = 0;
     }
 
-    /// Hands out, in order, the bytes of all units consumed since the last time.
+    /// Passes the bytes of all units consumed since the last call to `f`, in order.
     pub fn drain(&mut self, f: impl FnMut(&[u8])) {
         if self.drained < self.start {
             pieces(&self.buf, self.drained..self.start, &self.splices[..self.consumed_splices], f);
@@ -432,7 +435,7 @@ impl Stream {
         self.consumed_splices = 0;
     }
 
-    /// After an error nothing is found any more but that error.
+    /// Finds the next unit. After an error, every call returns that error.
     #[inline]
     fn find_or_fail(&mut self) -> Result<Option<Found>, StreamError> {
         if let Some(error) = self.failed {
@@ -441,7 +444,7 @@ impl Stream {
         self.find().inspect_err(|error| self.failed = Some(*error))
     }
 
-    /// Reads on until a unit is whole.
+    /// Parses until a unit is complete.
     fn find(&mut self) -> Result<Option<Found>, StreamError> {
         loop {
             while self.has_notes && self.parser.is_idle() {
@@ -471,7 +474,7 @@ impl Stream {
         }
     }
 
-    /// Takes a line out that is no part of the stream. False if it is not here to its end.
+    /// Removes an annotation line from the buffer. Returns false if the line is incomplete.
     #[cold]
     fn take_note(&mut self) -> Result<bool, StreamError> {
         let rest = &self.buf[self.parsed..];
@@ -487,11 +490,11 @@ impl Stream {
         self.is_closed |= matches!(note, Some(Annotation::Closed));
         if let Some(Annotation::Position(position)) = note {
             self.is_closed = false;
-            let (selecting, behind) = (annotations::selecting(position.db), &self.buf[range.end..]);
-            if behind.len() < selecting.len() && selecting.starts_with(behind) {
+            let (selecting, after) = (annotations::selecting(position.db), &self.buf[range.end..]);
+            if after.len() < selecting.len() && selecting.starts_with(after) {
                 return Ok(false);
             }
-            if behind.starts_with(&selecting) && !selecting.is_empty() {
+            if after.starts_with(&selecting) && !selecting.is_empty() {
                 range.end += selecting.len();
                 let database = u16::try_from(position.db).ok().filter(|database| *database < self.databases);
                 self.parsed_database = database.ok_or(StreamError::NoSuchDatabase)?;
@@ -514,7 +517,7 @@ impl Stream {
         Ok(true)
     }
 
-    /// Parses one more command, behind what is parsed already.
+    /// Parses the next command after the parse position.
     #[inline]
     fn parse(&mut self) -> Result<Option<Parsed>, StreamError> {
         loop {
@@ -536,7 +539,7 @@ impl Stream {
         }
     }
 
-    /// Moves what the buffer holds of a large value into its own allocation; whether that is full now.
+    /// Moves the buffered part of a large value into its own allocation. Returns whether the value is complete.
     fn take_large(&mut self, at: usize) -> bool {
         let Some(large) = self.parser.large() else { return false };
         if self.large_at.last() != Some(&at) {
@@ -547,7 +550,7 @@ impl Stream {
         large.is_full()
     }
 
-    /// Notes where the large values of a command that is parsed whole stand among the bytes.
+    /// Records the buffer positions of a fully parsed command's large values.
     #[cold]
     fn place_large_values(&mut self) {
         let args = self.parser.args(&self.buf[self.parsed..]);
@@ -560,7 +563,7 @@ impl Stream {
         if too_large { Err(StreamError::TooLargeBlock(self.max_block_bytes)) } else { Ok(()) }
     }
 
-    /// Looks at a parsed command, which begins at `command`: a unit, or a part of a block.
+    /// Classifies the parsed command at position `command` as a unit or as part of a block.
     #[inline]
     fn take_command(&mut self, command: usize) -> Result<Option<Found>, StreamError> {
         let args = self.parser.args(&self.buf[command..]);
@@ -600,7 +603,7 @@ impl Stream {
     }
 }
 
-/// Calls `f` with the bytes of a range, large values in their places.
+/// Calls `f` with the bytes of `range`, with large values spliced back in.
 fn pieces(buf: &[u8], range: std::ops::Range<usize>, splices: &[Splice], mut f: impl FnMut(&[u8])) {
     let mut from = range.start;
     for splice in splices {
@@ -632,7 +635,7 @@ mod tests {
         format!("{database}: {}", words.collect::<Vec<_>>().join(" "))
     }
 
-    /// Takes all units that are there: what they are, and the offset behind each.
+    /// Consumes all available units. Returns each as text, with the offset after it.
     fn take(stream: &mut Stream, raw: &mut Vec<u8>) -> Vec<(String, u64)> {
         let mut units = Vec::new();
         loop {
@@ -691,7 +694,7 @@ mod tests {
         (parts.into_iter().flat_map(|(bytes, _)| bytes).collect(), units)
     }
 
-    /// Another limit than the primary's would end the link at its first such value, and each snapshot with it.
+    /// A lower limit than the primary's would break the link, and every snapshot, at the first such value.
     #[test]
     fn a_value_may_be_as_long_as_a_primary_takes_it() {
         for (bytes, taken) in [(MAX_STRING_BYTES, true), (MAX_STRING_BYTES + 1, false)] {

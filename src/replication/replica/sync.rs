@@ -1,15 +1,15 @@
-//! A full resynchronisation: the snapshot's way from the socket, perhaps over a file, to all shards, and the moment at which it takes the place
-//! of the data.
+//! Full resync on the replica: moves the snapshot from the socket, optionally through a file, to all shards, and
+//! installs it.
 //!
 //! Invariants
-//! - shards load into a keyspace of their own beside the live one; that takes its place on all shards at one moment, or nowhere
-//! - nothing is loaded while commands of the stream before are still under way
-//! - from the moment at which the old data are dropped until the new ones are complete, the node has no position that it could resume from
-//! - once the old data are dropped for a snapshot that has arrived whole, only damage in it ends the load early
-//! - the old data are neither dropped nor replaced before the guard has agreed
+//! - Shards load into a separate keyspace, which replaces the live one on all shards at one moment, or on none.
+//! - Nothing is loaded while commands of the previous stream are in flight.
+//! - From when the old data is dropped until the new data is complete, the node has no position to resume from.
+//! - Once the old data is dropped for a completely received snapshot, only damage in the snapshot ends the load early.
+//! - The old data is neither dropped nor replaced before the guard has agreed.
 //!
-//! Stages: asked for → (size known) deciding → receiving into a file → beginning on all shards → loading → installing. From the socket there is
-//! no file.
+//! Stages: announced → deciding (size known) → receiving into a file → beginning on all shards → loading → installing.
+//! A diskless load skips the file.
 
 use std::path::Path;
 
@@ -34,16 +34,16 @@ use crate::shard::{Message, ShardIo};
 
 /// One full resynchronisation.
 pub struct Sync {
-    /// Tells what shards say of it from what they say of another one.
+    /// Distinguishes the shards' messages about this sync from those about another.
     id: u64,
     position: Option<Position>,
     stage: Stage,
     /// How clients are served meanwhile.
     mode: Loading,
     spool: Option<Spool>,
-    /// Bytes that came when they could not be dealt with yet.
+    /// Bytes that arrived before they could be processed.
     early: Vec<u8>,
-    /// All bytes are here.
+    /// All bytes have been received.
     ended: bool,
     pub(super) loader: Loader,
     summary: Option<Summary>,
@@ -54,20 +54,20 @@ pub struct Sync {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Asked,
-    /// So many shards have still to say how many keys they have.
+    /// Waiting for `waiting` shards to report their key counts.
     Deciding {
         waiting: usize,
         keys: usize,
         expired: usize,
     },
-    /// Into the file.
+    /// Writing the snapshot to the spool file.
     Receiving,
     /// The node is shutting down, and keeps its data for the final snapshot.
     Postponed,
-    /// The shards are being told.
+    /// Waiting for the barrier that starts the load.
     Beginning,
     Loading,
-    /// The shards are being told.
+    /// Waiting for the barrier that installs the loaded data.
     Installing,
 }
 
@@ -92,7 +92,7 @@ impl Sync {
         self.id
     }
 
-    /// Whether more bytes of the snapshot can be dealt with.
+    /// Whether more snapshot bytes can be processed.
     pub fn wants_bytes(&self) -> bool {
         match self.stage {
             Stage::Asked | Stage::Receiving => true,
@@ -101,7 +101,7 @@ impl Sync {
         }
     }
 
-    /// Whether shards know of it.
+    /// Whether the shards are involved in this sync yet.
     pub(super) fn is_on_shards(&self) -> bool {
         matches!(self.stage, Stage::Beginning | Stage::Loading | Stage::Installing)
     }
@@ -122,7 +122,7 @@ impl Sync {
 }
 
 impl Replication {
-    /// The primary has announced a snapshot for this position.
+    /// Starts a sync, because the primary has announced a snapshot for `position`.
     pub(super) fn sync_asked(&mut self, position: Option<Position>) {
         let config = &self.config;
         let databases = u16::try_from(config.databases).unwrap_or(u16::MAX);
@@ -131,7 +131,7 @@ impl Replication {
         self.replica.sync = Some(Sync::new(self.replica.next_sync, position, loader));
     }
 
-    /// The payload begins: how it is to be loaded depends on whether there are keys.
+    /// Handles the start of the payload. Counts the local keys, which determine how it is loaded.
     pub(super) fn sync_begins(&mut self, io: &mut ShardIo, size: Option<u64>) {
         let shards = io.shards();
         let Some(sync) = &mut self.replica.sync else { return };
@@ -145,7 +145,7 @@ impl Replication {
         }
     }
 
-    /// A shard has `more` keys, of which about `due` have expired.
+    /// Handles a shard's key count: `more` keys, of which about `due` have expired.
     pub(in crate::replication) fn sync_counted(&mut self, io: &mut ShardIo, id: u64, more: usize, due: usize) {
         if let Some(sync) = self.replica.sync_of(id)
             && let Stage::Deciding { waiting, keys, expired } = &mut sync.stage
@@ -157,7 +157,7 @@ impl Replication {
         }
     }
 
-    /// Begins to receive or to load, as soon as it is known which, and nothing else is under way.
+    /// Starts receiving to a file or loading, once all keys are counted and no command is in flight.
     pub(super) fn sync_decide(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
         let Stage::Deciding { waiting: 0, keys, expired } = sync.stage else { return };
@@ -191,7 +191,7 @@ impl Replication {
                 let early = std::mem::take(&mut sync.early);
                 self.sync_store(io, &early);
                 self.sync_received(io);
-                // Nothing was received while it was not known where to.
+                // Receiving was paused until the destination was known.
                 self.receive(io);
             }
             Err(error) => {
@@ -201,7 +201,7 @@ impl Replication {
         }
     }
 
-    /// Bytes of the snapshot have come.
+    /// Handles received snapshot bytes.
     pub(super) fn sync_payload(&mut self, io: &mut ShardIo, bytes: &[u8]) {
         if self.guard_bytes(io, bytes) {
             self.sync_store(io, bytes);
@@ -224,7 +224,7 @@ impl Replication {
         }
     }
 
-    /// All bytes of the snapshot have come.
+    /// Handles the end of the snapshot's payload.
     pub(super) fn sync_ended(&mut self, io: &mut ShardIo) {
         if self.guard_end(io)
             && let Some(sync) = &mut self.replica.sync
@@ -234,7 +234,7 @@ impl Replication {
         }
     }
 
-    /// Goes on when all bytes are in the file, or with the shards.
+    /// Advances to the next stage if all bytes have reached the file or the shards.
     fn sync_received(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
         if !sync.ended {
@@ -244,7 +244,7 @@ impl Replication {
             (Stage::Receiving, Some(spool)) => match spool.rewind() {
                 Ok(()) => self.sync_load(io),
                 Err(error) => {
-                    warn!("The file of the snapshot cannot be read: {error}");
+                    warn!("The temporary snapshot file cannot be read: {error}");
                     self.tell_link(io, Event::Failed);
                 }
             },
@@ -255,7 +255,7 @@ impl Replication {
 
     // Loading
 
-    /// Lets all shards begin to load.
+    /// Starts the load on all shards.
     fn sync_load(&mut self, io: &mut ShardIo) {
         let own_id = self.primary.machine.stream().history().id().to_owned();
         let Some(sync) = &mut self.replica.sync else { return };
@@ -263,7 +263,7 @@ impl Replication {
             sync.stage = Stage::Postponed;
             return;
         }
-        // As in Redis: old data may be served only if they are an earlier state of the same data.
+        // As in Redis, old data may be served only if it is an earlier state of the same history.
         let swaps = self.config.repl_diskless_load == DisklessLoad::Swapdb;
         let same = sync.position.as_ref().is_some_and(|position| position.id == own_id);
         sync.mode = if swaps && same { Loading::Async } else { Loading::Blocking };
@@ -288,7 +288,7 @@ impl Replication {
         }
     }
 
-    /// The data are no longer those of any history.
+    /// Records that the data no longer belongs to any history.
     pub(super) fn forget_position(&mut self, io: &mut ShardIo, standing: Standing) {
         self.data_replaced(io);
         self.replica.standing = standing;
@@ -296,7 +296,7 @@ impl Replication {
         self.tell_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset: 0 });
     }
 
-    /// All shards load.
+    /// Starts feeding the loader once all shards are ready.
     fn sync_loads(&mut self, io: &mut ShardIo, id: u64) {
         let Some(sync) = self.replica.sync_of(id) else { return };
         info!("MASTER <-> REPLICA sync: Loading DB in memory");
@@ -311,7 +311,7 @@ impl Replication {
         }
     }
 
-    /// Loads from the file until shards have enough to do.
+    /// Loads from the file until the shards apply backpressure.
     fn sync_read(&mut self, io: &mut ShardIo) {
         let mut buffer = std::mem::take(&mut self.replica.scratch);
         buffer.resize(RECEIVE_BYTES, 0);
@@ -325,7 +325,7 @@ impl Replication {
                 Ok(0) => self.sync_finish(io),
                 Ok(read) => self.sync_feed(io, &buffer[..read]),
                 Err(error) => {
-                    warn!("The file of the snapshot cannot be read: {error}");
+                    warn!("The temporary snapshot file cannot be read: {error}");
                     self.tell_link(io, Event::Failed);
                 }
             }
@@ -341,7 +341,7 @@ impl Replication {
         }
     }
 
-    /// Sends the shards what is ready for them.
+    /// Posts the ready parcels to the shards.
     fn sync_post(&mut self, io: &mut ShardIo) {
         let Some(Sync { id, loader, .. }) = &mut self.replica.sync else { return };
         let id = *id;
@@ -350,7 +350,7 @@ impl Replication {
         }
     }
 
-    /// A shard has dealt with a parcel of so many bytes.
+    /// Handles a shard's result for a parcel of `bytes` bytes.
     pub(in crate::replication) fn on_parcel_loaded(
         &mut self,
         io: &mut ShardIo,
@@ -371,7 +371,7 @@ impl Replication {
         }
     }
 
-    /// The snapshot ends here: whether it is whole shows now.
+    /// Ends the loader's input, which verifies that the snapshot is complete.
     fn sync_finish(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
         match sync.loader.finish() {
@@ -394,7 +394,7 @@ impl Replication {
 
     // Installing
 
-    /// When everything is loaded, it takes the place of the data.
+    /// Installs the snapshot if the shards have loaded all of it.
     fn sync_install(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
         if sync.stage != Stage::Loading || sync.summary.is_none() || !sync.loader.is_taken_in() {
@@ -417,7 +417,7 @@ impl Replication {
         );
     }
 
-    /// The loaded data are the node's data.
+    /// Resumes replication once the loaded data has replaced the old.
     fn sync_installed(&mut self, io: &mut ShardIo) {
         let Some((Position { id, offset }, database)) = self.replica.standing.replaced() else { return };
         self.data_replaced(io);
@@ -432,13 +432,13 @@ impl Replication {
             self.apply_stream(io);
             self.receive(io);
         } else {
-            // The shards took the link for up when they installed the snapshot.
+            // The shards assumed that the link was up when they installed the snapshot.
             self.order_all(io, || Order::LinkIsUp(false));
         }
         self.link_may_have_ended(io);
     }
 
-    /// Gives up a resynchronisation that is under way. What shards have loaded of it is dropped before any later cut.
+    /// Aborts the sync in progress, if any. The shards drop what they have loaded before any later cut.
     pub(super) fn sync_abort(&mut self, io: &mut ShardIo) {
         let Some(sync) = self.replica.sync.take() else { return };
         self.replica.guard.cancel();

@@ -29,14 +29,15 @@ impl Node {
         self.mail[0].push_back(Mail::WritesPaused { number });
     }
 
-    /// Every write so far is acknowledged, so the next primary needs exactly these data.
+    /// Becomes a replica of the target. Every write so far is acknowledged, so the next primary must have exactly this
+    /// data.
     pub fn follow_successor(&mut self, port: u16, world: &mut World) {
         world.handed_over.insert(self.id, self.all());
         self.asks_for_takeover = true;
         self.demote(usize::from(port) - 1, &mut world.truth);
     }
 
-    /// The hand-over is called off: this node is the primary again.
+    /// Reverts to primary after an aborted hand-over.
     pub fn take_back(&mut self, world: &mut World) {
         self.asks_for_takeover = false;
         self.is_paused = false;
@@ -47,7 +48,7 @@ impl Node {
         }
     }
 
-    /// Called at each promotion.
+    /// Checks, at each promotion, that the node has the data that it must have.
     pub fn check_hand_over(&mut self, world: &mut World) {
         if let Some(owed) = self.owed.take() {
             assert_eq!(self.all(), owed, "node {} lacks acknowledged writes after a hand-over", self.id);

@@ -1,22 +1,23 @@
-//! A seeded simulation of replication: nodes with several cores each, write, lose connections, die and change roles.
+//! A seeded simulation of replication: nodes with several shards write, lose connections, die and change roles.
 //!
-//! The machines are the real ones: write log, merge, primary, link, stream, applier, loader. Cores, network and time are played, and move in an order
-//! that the seed decides; a connection may be cut at every byte.
+//! The state machines are the real ones: write log, merge, primary, link, stream, applier and loader. Shards, network
+//! and time are simulated, and run in an order that the seed decides. A connection may be cut at any byte.
 //!
-//! What must hold
-//! - a primary's stream has the writes of its cores in the order of their numbers, and nothing else
-//! - the data of a replica are those that the history it claims to follow had at the offset that it claims; while it executes, each core is somewhere
-//!   between what is applied and what was taken
-//! - what a replica acknowledges is applied, and on one history it never goes back, unless it takes the data of another replica that is behind
-//! - a replica that comes back goes on whenever its history is known and the backlog reaches, and never otherwise
-//! - the ID and the offset that a replica reports are those of the data that it holds
-//! - a replica that has dropped its keys for a snapshot installs it, unless it is damaged
-//! - after FAILOVER, whether it succeeds or is called off, the new primary has every write of the old one
-//! - a watched replica gives up its keys for an empty, unrelated primary only on command, and obeys every command
-//! - when faults end, every hand-over ends by itself, and all nodes come to the same data
+//! Invariants
+//! - A primary's stream holds its shards' writes in batch order, and nothing else.
+//! - A replica's data equals its claimed history at its claimed offset. While it is applying, each shard is somewhere
+//!   between the applied and the taken offset.
+//! - An acknowledged offset is applied. Within one history it never decreases, unless the replica loads the data of
+//!   another replica that lags.
+//! - A reconnecting replica resyncs partially exactly when its history is known and its offset is in the backlog.
+//! - The ID and the offset that a replica reports match its data.
+//! - A replica that has dropped its keys for a snapshot installs it, unless it is damaged.
+//! - After FAILOVER, whether it succeeds or is aborted, the new primary has every write of the old one.
+//! - A watched replica gives up its keys for an empty, unrelated primary only on command, and obeys every command.
+//! - When faults stop, every hand-over terminates and all nodes converge to the same data.
 //!
-//! Cores of a replica hold commands back while a replica of its own takes a snapshot slowly; links are given up at every stage of a load; clients may
-//! use a command that replicas do not know.
+//! The simulation also covers shards that hold commands back during a slow snapshot for a chained replica, links
+//! dropped at every stage of a load, and commands that replicas do not know.
 //!
 //! `BASALT_SIM_HISTORIES` is the number of histories; `BASALT_TEST_SEED` repeats one.
 
@@ -41,19 +42,19 @@ use crate::replication::replica::link::Event as LinkEvent;
 use crate::shard::simulator::{number_from, seeds};
 
 const TICK_MS: u64 = 100;
-/// How long an interrupted operation runs on before the nodes are put in order.
+/// The number of steps that an interrupted operation continues before healing starts.
 const STEPS_AFTER_FAULT: u64 = 100;
 
-/// What the seed decides once for a history.
+/// Parameters that the seed chooses once per history.
 #[derive(Debug)]
 struct Setting {
     nodes: usize,
-    /// Steps before everything heals.
+    /// The number of steps before healing starts.
     steps: u64,
-    /// The longest value, and the most bytes that arrive at once.
+    /// The maximum value size, and the maximum number of bytes delivered at once.
     value_bytes: usize,
     piece_bytes: usize,
-    /// One step of so many is a write, lets time pass, does harm.
+    /// The average number of steps between writes, between ticks, and between faults.
     write_every: usize,
     tick_every: usize,
     fault_every: usize,
@@ -74,13 +75,13 @@ impl Setting {
     }
 }
 
-/// What goes wrong.
+/// The fault schedule of a history.
 #[derive(Clone, Copy, Debug)]
 enum Faults {
-    /// As the seed will have it.
+    /// Faults chosen by the seed.
     Random,
     None,
-    /// This one at this step.
+    /// A single fault at the given step.
     One {
         step: u64,
         fault: Fault,
@@ -91,8 +92,7 @@ enum Faults {
         fault: Fault,
         victim: usize,
     },
-    /// Node 1 has to synchronise anew as soon as it is in sync. The fault strikes `after` steps after the snapshot
-    /// has begun.
+    /// Node 1 is forced into a full sync as soon as it is in sync. The fault strikes `after` steps into the snapshot.
     InLoad {
         after: u64,
         fault: Fault,
@@ -103,11 +103,11 @@ enum Faults {
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Cut,
-    /// A connection passes nothing on for a while.
+    /// A connection delivers nothing for a while.
     Stall,
-    /// A node loses all it has. It comes back, with the role it had.
+    /// A node loses all its data and restarts in the same role.
     Die,
-    /// A replica comes back with what it last saved.
+    /// A replica restarts from its last save.
     Restart,
     /// The snapshot that a replica loads is damaged.
     Damage,
@@ -130,7 +130,7 @@ const FAULTS: [Fault; 8] = [
     Fault::Repoint,
 ];
 
-/// What may happen next.
+/// A step that the simulation can take next.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     CloseLog { node: usize, shard: usize },
@@ -167,7 +167,7 @@ impl Simulation {
         }
         let is_operation = matches!(faults, Faults::InHandOver { .. } | Faults::InLoad { .. });
         if is_operation {
-            // Few steps, so that each can be tried.
+            // Keep the operation short, so that a fault can be tried at each step.
             setting =
                 Setting { nodes: 2 + dice.below(2), value_bytes: 10, piece_bytes: 3000, write_every: 8, ..setting };
         }
@@ -234,7 +234,7 @@ impl Simulation {
             }
         }
         self.heal();
-        self.step_until("the nodes do not come to the same data", Simulation::is_one);
+        self.step_until("the nodes do not converge", Simulation::is_one);
         Summary { steps: self.setting.steps, ..self.world.summary }
     }
 
@@ -269,7 +269,7 @@ impl Simulation {
             self.write(value_bytes);
         }
         let events = self.events();
-        // What is to come may need time.
+        // With no event available, only the passing of time can make progress.
         if events.is_empty() || self.world.dice.below(tick_every) == 0 {
             return self.tick();
         }
@@ -302,7 +302,7 @@ impl Simulation {
         }
         let refuses = |node: &&Node| node.role == Role::Replica && node.guard.refusal(self.world.now_ms).is_some();
         if let Some(id) = self.nodes.iter().find(refuses).map(|node| node.id) {
-            // In the end an operator orders the copy; until then Sentinels fail over, sooner or later.
+            // While healing, an operator orders the copy. Before that, Sentinels eventually fail over.
             if self.heals {
                 self.nodes[id].obey(&self.world);
             } else if self.world.dice.below(5) == 0 {
@@ -378,7 +378,7 @@ impl Simulation {
                 node
             }
             Event::Hear { node, shard } => {
-                let mail = self.nodes[node].mail[shard].pop_front().expect("it was looked at");
+                let mail = self.nodes[node].mail[shard].pop_front().expect("the event was possible");
                 self.nodes[node].hear(mail, world);
                 node
             }
@@ -421,7 +421,7 @@ impl Simulation {
     // The network
 
     fn transmit(&mut self, id: u64) -> usize {
-        let wire = self.world.wires.all.get_mut(&id).expect("it was looked at");
+        let wire = self.world.wires.all.get_mut(&id).expect("the event was possible");
         let count = 1 + self.world.dice.below(self.setting.piece_bytes.min(wire.unsent.len()));
         let bytes: Vec<u8> = wire.unsent.drain(..count).collect();
         wire.to_replica.push(&bytes);
@@ -431,7 +431,7 @@ impl Simulation {
     }
 
     fn deliver_to_replica(&mut self, id: u64) -> usize {
-        let wire = self.world.wires.all.get_mut(&id).expect("it was looked at");
+        let wire = self.world.wires.all.get_mut(&id).expect("the event was possible");
         let node = wire.replica;
         if wire.to_replica.bytes.is_empty() {
             self.nodes[node].upstream_ended(id, &mut self.world);
@@ -445,7 +445,7 @@ impl Simulation {
     }
 
     fn deliver_to_primary(&mut self, id: u64) -> usize {
-        let wire = self.world.wires.all.get_mut(&id).expect("it was looked at");
+        let wire = self.world.wires.all.get_mut(&id).expect("the event was possible");
         let node = wire.primary;
         let is_joined = matches!(wire.phase, Phase::Joined);
         if wire.to_primary.bytes.is_empty() {
@@ -514,7 +514,7 @@ impl Simulation {
         }
     }
 
-    /// A node dies and is there again, with its configuration and perhaps its files.
+    /// Kills a node and restarts it with its configuration, and optionally its files.
     fn die(&mut self, id: usize, keeps_files: bool) {
         let dump = self.nodes[id].dump.take().filter(|_| keeps_files);
         self.world.wires.died(id);
@@ -539,7 +539,7 @@ impl Simulation {
         }
         self.nodes[id].promote(&mut self.world);
         for other in 0..self.nodes.len() {
-            // Not all are told, or not yet.
+            // Some nodes are not reconfigured, or not yet.
             if other != id && (self.heals || self.world.dice.below(4) > 0) {
                 self.point(other, id);
             }
@@ -579,7 +579,7 @@ impl Simulation {
             Role::Primary => node.demote(to, &mut self.world.truth),
             Role::Replica => node.follow(to, &mut self.world),
             Role::Demoting { .. } => node.role = Role::Demoting { to },
-            // It would be a primary first, for a moment.
+            // A real node would briefly be a primary first.
             Role::Promoting => {
                 node.role = Role::Replica;
                 node.follow(to, &mut self.world);
@@ -588,9 +588,9 @@ impl Simulation {
         node.obey(&self.world);
     }
 
-    // The end
+    // Healing
 
-    /// One primary, and all others follow it.
+    /// Stops all faults, picks one primary, and makes all other nodes follow it.
     fn heal(&mut self) {
         self.heals = true;
         for wire in self.world.wires.all.values_mut() {
@@ -601,7 +601,7 @@ impl Simulation {
         let is_primary = |node: &&Node| matches!(node.role, Role::Primary | Role::Promoting);
         let primary = self.nodes.iter().find(is_primary).map(|node| node.id);
         let primary = primary.unwrap_or_else(|| {
-            // A node that is on its way to be a replica has to get there first.
+            // Wait until a node has finished its demotion, so that it can be promoted.
             while !self.nodes.iter().any(|node| node.role == Role::Replica) {
                 self.step();
             }
@@ -616,7 +616,7 @@ impl Simulation {
         }
     }
 
-    /// The node at the top of those that one follows; `None` if they go round.
+    /// Returns the top of node `id`'s replication chain, or `None` if the chain is a cycle.
     fn root(&self, id: usize) -> Option<usize> {
         let mut at = id;
         for _ in 0..self.nodes.len() {
@@ -628,7 +628,7 @@ impl Simulation {
         None
     }
 
-    /// Whether all have the primary's data, by its history.
+    /// Whether all nodes have the primary's data and history.
     fn is_one(&self) -> bool {
         let Some(primary) = self.nodes.iter().find(|node| node.role == Role::Primary) else { return false };
         let history = primary.machine.stream().history();
@@ -644,22 +644,22 @@ impl Simulation {
     }
 }
 
-/// What a history was.
+/// Statistics of one simulated history.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Summary {
     steps: u64,
-    /// Synchronisations of each kind.
+    /// The numbers of partial and full syncs.
     partial: u64,
     full: u64,
     /// Promotions at the end of a hand-over.
     hand_overs: u64,
-    /// Snapshots that were loaded on after their connection had ended.
+    /// Snapshots whose load continued after their connection had ended.
     orphaned_loads: u64,
     /// Snapshots of an empty primary that were refused.
     refusals: u64,
 }
 
-/// Tells the seed when a history fails.
+/// Prints the seed when a history fails.
 struct Seed(u64, Faults);
 
 impl Drop for Seed {
@@ -671,7 +671,7 @@ impl Drop for Seed {
 }
 
 fn simulate(seed: u64, faults: Faults) -> Summary {
-    let _told_on_failure = Seed(seed, faults);
+    let _printed_on_failure = Seed(seed, faults);
     Simulation::new(seed, faults).run()
 }
 
@@ -688,7 +688,7 @@ fn random_histories() {
     }
 }
 
-/// Something goes wrong at each step of a history in turn.
+/// Injects a fault at each step of a history in turn.
 #[test]
 fn something_may_go_wrong_at_every_step() {
     let histories = number_from("BASALT_SIM_HISTORIES").unwrap_or(300);

@@ -1,7 +1,7 @@
-//! A node: cores that are played, around the machines of a primary and of a replica.
+//! A simulated node: simulated shards around the real primary and replica state machines.
 //!
-//! What the cores do takes effect at once; what they tell the replication core waits in their mailboxes, out of step with each other. Of the
-//! machines everything is real; what stands between them here is what stands between them in the executor.
+//! A shard's actions take effect at once, but its messages to the control executor wait in a mailbox, out of step with
+//! the other shards. The glue code here mirrors that of the control executor.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -32,10 +32,10 @@ use crate::shard::loading::Parcel;
 use crate::slots::SlotMap;
 use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
 
-/// Bytes that a core may send of a snapshot before it hears that they were taken.
+/// A shard's snapshot credit: the bytes that it may send before they are confirmed.
 const CREDIT_BYTES: i64 = 500;
 
-/// What all nodes share.
+/// State shared by all nodes.
 pub struct World {
     pub dice: Dice,
     pub now_ms: u64,
@@ -44,21 +44,21 @@ pub struct World {
     pub settings: Settings,
     pub timeout_ms: u64,
     pub frames: bool,
-    /// A snapshot is loaded beside the data, and takes their place at the end; else they are dropped first.
+    /// A snapshot is loaded beside the old data and swapped in at the end. Otherwise the old data is dropped first.
     pub swaps: bool,
-    /// Clients use a command now and then that replicas do not know.
+    /// Clients occasionally use a command that replicas do not know.
     pub has_unknown: bool,
     pub commands: Arc<Commands>,
-    /// Which nodes are there to be connected to.
+    /// Which nodes accept connections.
     pub up: Vec<bool>,
     /// Sentinels or a cluster watch the nodes.
     pub is_watched: bool,
-    /// By node, its data when it last asked another to take over.
+    /// Each node's data at the time it last asked another node to take over.
     pub handed_over: BTreeMap<usize, State>,
     pub summary: Summary,
 }
 
-/// What a core tells the replication core.
+/// A message from a shard to the control executor.
 pub enum Mail {
     Log(Box<LogBatch>),
     Cut {
@@ -78,11 +78,11 @@ pub enum Mail {
     },
     Replies(Box<Batch>),
     AppliedAlone,
-    /// What this attempt has loaded has taken the place of the data.
+    /// The data loaded by this attempt has been installed.
     Replaced {
         attempt: u64,
     },
-    /// A parcel of so many bytes, of this attempt at loading.
+    /// A shard has loaded a parcel of `bytes` bytes for this attempt.
     TakenIn {
         attempt: u64,
         bytes: usize,
@@ -98,13 +98,13 @@ pub enum Mail {
     },
 }
 
-/// What the replication core tells a core.
+/// A message from the control executor to a shard.
 pub enum Work {
     Batch(Box<Batch>),
     Parcel { attempt: u64, parcel: Parcel },
 }
 
-/// A snapshot, as far as the cores have not sent it.
+/// The part of a snapshot that the shards have not sent yet.
 struct Source {
     id: u64,
     format: SnapshotFormat,
@@ -120,12 +120,12 @@ struct Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Primary,
-    /// The stream is to end before it becomes a replica of that node.
+    /// Waiting for its own stream to end before it becomes a replica of `to`.
     Demoting {
         to: usize,
     },
     Replica,
-    /// What it has taken on is to be applied before it is a primary.
+    /// Waiting for dispatched commands to be applied before it becomes a primary.
     Promoting,
 }
 
@@ -156,18 +156,18 @@ pub struct Node {
     pub dump: Option<Dump>,
     pub upstream: Option<Upstream>,
     pub applier: Applier,
-    /// The stream behind the data; whether they are of a history at all.
+    /// The stream that follows the data. `history` is the data's replication ID, if it has one.
     pub stream: Stream,
     pub history: Option<String>,
     pub standing: Standing,
     /// The node to follow once the snapshot that is being loaded is installed.
     pub next_target: Option<usize>,
-    /// What an attempt has loaded, until the moment at which it takes the place of the data.
+    /// The data loaded by an attempt, until it is installed.
     pub replacement: Option<(u64, Vec<State>)>,
     pub inbox: Vec<VecDeque<Work>>,
     held_back: Vec<HeldBack>,
     pub alone: Option<Vec<u8>>,
-    /// A snapshot waits for the moment at which everything that was taken is applied.
+    /// A snapshot that waits until everything taken from the stream is applied.
     wants_cut: Option<(u64, SnapshotFormat)>,
     pub last_ack: Option<(String, u64)>,
 }
@@ -221,7 +221,7 @@ impl Node {
         SlotMap::even(self.shards()).core_of_key(key)
     }
 
-    /// All data.
+    /// Returns the data of all shards.
     pub fn all(&self) -> State {
         self.data.iter().flatten().map(|(key, value)| (key.clone(), value.clone())).collect()
     }
@@ -236,9 +236,9 @@ impl Node {
         }
     }
 
-    // Cores of a primary
+    // Shards of a primary
 
-    /// A client writes, in one tick of one core.
+    /// Performs a random client write within one tick of one shard.
     pub fn write(&mut self, world: &mut World, value_bytes: usize, number: u64) {
         let dice = &mut world.dice;
         let mut value = || {
@@ -259,11 +259,11 @@ impl Node {
         match dice.below(20) {
             0..=9 => self.log(shard, &[(dbs[0], &[b"SET", &keys[0], &values[0]])]),
             10..=12 => self.log(shard, &[(dbs[0], &[b"DEL", &keys[0]])]),
-            // A block of one core, which may change the database.
+            // A block on one shard, which may change the database.
             13..=15 => {
                 self.log(shard, &[(dbs[0], &[b"SET", &keys[0], &values[0]]), (dbs[1], &[b"SET", &keys[0], &values[1]])])
             }
-            // What concerns several cores is logged by one of them, once all have closed what they had.
+            // A cross-shard write is logged by one shard, after all shards have closed their batches.
             16..=18 => {
                 self.close_logs();
                 let all = [&b"MSET"[..], &keys[0], &values[0], &keys[1], &values[1], &keys[2], &values[2]];
@@ -294,7 +294,7 @@ impl Node {
         self.logs[shard].is_waiting()
     }
 
-    /// A core's tick ends.
+    /// Ends a shard's tick.
     pub fn close_log(&mut self, shard: usize) {
         if let Some(batch) = self.logs[shard].close(&self.sequencer) {
             self.writes.closed(&batch);
@@ -308,7 +308,7 @@ impl Node {
         self.sequencer.next()
     }
 
-    /// At a moment when all locks are held: turns the logs on or off. Whatever is written before it turns them on is in no batch.
+    /// Turns the logs on or off, as if all locks were held. Writes made while they are off are in no batch.
     fn turn_logs(&mut self, on: bool, truth: &mut Truth) -> u64 {
         let (number, was_on) = (self.close_logs(), self.logs[0].is_on());
         self.logs.iter_mut().for_each(|log| log.turn(on));
@@ -318,7 +318,7 @@ impl Node {
                 recorder.restarted(number, &self.writes, truth);
             }
         } else if on {
-            assert_eq!(*self.writes.state(), self.all(), "the batches tell all of the data");
+            assert_eq!(*self.writes.state(), self.all(), "the batches account for all the data");
         }
         number
     }
@@ -328,7 +328,7 @@ impl Node {
     fn start_snapshot(&mut self, snapshot: u64, format: SnapshotFormat, world: &mut World) {
         let number = match self.role {
             Role::Primary => self.turn_logs(true, &mut world.truth),
-            // Nobody writes any more.
+            // Writes have already stopped.
             Role::Demoting { .. } => self.sequencer.next(),
             Role::Replica | Role::Promoting => {
                 self.wants_cut = Some((snapshot, format));
@@ -348,12 +348,12 @@ impl Node {
         self.source = Some(Source { id, format, shards: self.data.iter().map(part).collect() });
     }
 
-    /// On a replica: nothing is taken from the stream before the cut.
+    /// Whether a replica's snapshot waits for its cut. Nothing is taken from the stream meanwhile.
     pub fn awaits_cut(&self) -> bool {
         self.wants_cut.is_some()
     }
 
-    /// On a replica: cuts, if everything that was taken is applied.
+    /// Cuts a replica's snapshot if everything taken from the stream is applied.
     pub fn try_cut(&mut self, world: &mut World) {
         if self.applier.is_idle()
             && !self.standing.is_being_replaced()
@@ -383,7 +383,7 @@ impl Node {
         self.mail[0].push_back(Mail::SnapshotOver { snapshot });
     }
 
-    /// Whether a core may send something of a snapshot.
+    /// Whether a shard has snapshot data and credit to send it.
     pub fn can_send_chunk(&self, shard: usize) -> bool {
         self.source.as_ref().is_some_and(|source| {
             let part = &source.shards[shard];
@@ -415,9 +415,9 @@ impl Node {
         self.mail[shard].push_back(Mail::Chunk(Box::new(chunk)));
     }
 
-    // The replication core
+    // The control executor
 
-    /// What a core has told is heard.
+    /// Handles a message from a shard.
     pub fn hear(&mut self, mail: Mail, world: &mut World) {
         match mail {
             Mail::Log(batch) => self.tell(Event::Log(batch), world),
@@ -446,7 +446,7 @@ impl Node {
         }
     }
 
-    /// Tells the machine of a primary something, and does what it says.
+    /// Passes an event to the primary's state machine and carries out the resulting actions.
     pub fn tell(&mut self, event: Event<'_>, world: &mut World) {
         self.machine.handle(event, world.now_ms);
         self.needs_flush = true;
@@ -463,7 +463,7 @@ impl Node {
         self.act(world);
     }
 
-    /// Reads along with what this node makes as a primary.
+    /// Records the stream that this node produces as a primary.
     fn observe(&mut self, world: &mut World) {
         let stream = self.machine.stream();
         let makes = matches!(self.role, Role::Primary | Role::Demoting { .. }) && stream.bytes().is_some();
@@ -508,7 +508,7 @@ impl Node {
             }
             Action::Merged { bytes } => drop(self.sequencer.merged(bytes)),
             Action::GoodReplicas(_) | Action::MaySave => {}
-            Action::Answer { .. } | Action::SavedAt { .. } => panic!("nobody has asked for it"),
+            Action::Answer { .. } | Action::SavedAt { .. } => panic!("the action was not requested"),
             Action::PromoteSelf => self.promote(world),
             Action::PauseWrites => self.pause_writes(),
             Action::ResumeWrites => (self.is_paused, self.asks_for_takeover) = (false, false),
@@ -535,7 +535,7 @@ impl Node {
 
     // Roles
 
-    /// REPLICAOF to a primary: its logs are turned off, and what is in them still is part of its history.
+    /// Handles REPLICAOF on a primary. Its logs are turned off, and their remaining writes still belong to its history.
     pub fn demote(&mut self, to: usize, truth: &mut Truth) {
         let number = self.turn_logs(false, truth);
         self.role = Role::Demoting { to };
@@ -543,14 +543,14 @@ impl Node {
     }
 
     fn demoted(&mut self, world: &mut World) {
-        let Role::Demoting { to } = self.role else { panic!("nobody has asked for it") };
+        let Role::Demoting { to } = self.role else { panic!("the action was not requested") };
         self.role = Role::Replica;
         self.recorder = None;
         let stream = self.machine.stream();
-        // Without a backlog the offset says nothing of the data.
-        let is_told = stream.backlog().is_some();
-        self.history = is_told.then(|| stream.history().id().to_owned());
-        // In which database the stream is nobody knows: whoever goes on with it selects one.
+        // Without a backlog the offset does not describe the data.
+        let has_position = stream.backlog().is_some();
+        self.history = has_position.then(|| stream.history().id().to_owned());
+        // The stream's database is unknown, so the node that continues it must send a SELECT.
         self.stream = Stream::new(stream.offset(), 0);
         self.applier.begin_at(stream.offset());
         self.follow(to, world);
@@ -575,7 +575,7 @@ impl Node {
         if !self.applier.is_idle() {
             return;
         }
-        // A snapshot of it as a replica is cut before, or never.
+        // A snapshot requested as a replica must be cut before the promotion, or never.
         self.try_cut(world);
         self.role = Role::Primary;
         self.standing = Standing::Known;
@@ -585,14 +585,14 @@ impl Node {
         self.tell(Event::Promoted, world);
     }
 
-    // Cores of a replica
+    // Shards of a replica
 
     pub fn has_work(&self, shard: usize) -> bool {
         !self.inbox[shard].is_empty() || !self.held_back[shard].is_empty()
     }
 
     pub fn work(&mut self, shard: usize, dice: &mut Dice) {
-        // A core that sends a snapshot lets writers wait when its reader is slow.
+        // A shard that is sending a snapshot holds back writes when the reader is slow.
         let is_free = self.source.is_none() || dice.below(2) == 0;
         if is_free && let Some((_, batch)) = self.held_back[shard].take_next(|_| true) {
             return self.execute(shard, batch);
@@ -617,7 +617,7 @@ impl Node {
     fn execute(&mut self, shard: usize, mut batch: Box<Batch>) {
         let data = &mut self.data[shard];
         batch.execute(0..batch.requests.len(), |request, args, out| {
-            assert_ne!(args.get(0), UNKNOWN, "nobody here knows it");
+            assert_ne!(args.get(0), UNKNOWN, "a replica ran an unknown command");
             let db = request.origin.database;
             Effect::all(db, args).into_iter().for_each(|effect| effect.apply(data));
             out.buf.extend_from_slice(b"+OK\r\n");
@@ -626,7 +626,7 @@ impl Node {
         self.mail[shard].push_back(Mail::Replies(batch));
     }
 
-    /// The moment at which all cores let what was loaded take the place of the data, whatever has become of the link.
+    /// Installs the loaded data on all shards at once, whatever has happened to the link.
     pub fn replace(&mut self) {
         if let Some((attempt, data)) = self.replacement.take() {
             self.data = data;
@@ -635,7 +635,7 @@ impl Node {
         }
     }
 
-    /// The virtual client.
+    /// Runs the virtual client's pending units.
     pub fn work_alone(&mut self) {
         let Some(bytes) = self.alone.take() else { return };
         let mut db = 0;
@@ -653,7 +653,7 @@ impl Node {
         self.mail[0].push_back(Mail::AppliedAlone);
     }
 
-    /// Holds the data of a replica against the history that it claims to follow.
+    /// Checks a replica's data against the history that it claims to follow.
     pub fn check(&self, truth: &Truth) {
         self.check_report(truth);
         let Some(id) = self.history.as_ref().filter(|_| self.role != Role::Primary && self.is_up) else { return };
@@ -662,9 +662,9 @@ impl Node {
         }
         let (applied, taken) = (self.applier.applied(), self.stream.offset());
         if self.applier.is_idle() {
-            assert_eq!(applied, taken, "nothing is on its way");
-            let told = truth.at(id, applied).unwrap_or_else(|| panic!("no data are told of {id} at {applied}"));
-            assert_eq!(self.all(), **told, "node {} at {applied} of {id}", self.id);
+            assert_eq!(applied, taken, "nothing is in flight");
+            let expected = truth.at(id, applied).unwrap_or_else(|| panic!("no data is recorded for {id} at {applied}"));
+            assert_eq!(self.all(), **expected, "node {} at {applied} of {id}", self.id);
             return;
         }
         let states: Vec<&Rc<State>> = truth.between(id, applied, taken);
@@ -672,7 +672,7 @@ impl Node {
             let is_part =
                 |state: &&Rc<State>| state.iter().filter(|(key, _)| self.shard_of(&key.1) == shard).eq(data.iter());
             let found = states.iter().any(is_part);
-            assert!(found, "core {shard} of node {} is nowhere between {applied} and {taken} of {id}", self.id);
+            assert!(found, "shard {shard} of node {} is nowhere between {applied} and {taken} of {id}", self.id);
         }
     }
 
@@ -686,7 +686,7 @@ impl Node {
         match &self.history {
             // The caller compares the data with that position.
             Some(held) => assert_eq!((id, offset), (held.as_str(), self.applier.applied()), "node {}", self.id),
-            // A former primary without a backlog has written without counting.
+            // A former primary without a backlog has made writes that its offset does not count.
             None if stream.backlog().is_none() => {}
             None => assert!(offset == 0 && truth.maker(id).is_none(), "node {} reports {offset} of {id}", self.id),
         }
@@ -694,7 +694,7 @@ impl Node {
 
     // Replicas of this node
 
-    /// Bytes of a replica that are for a core: it introduces itself, and asks to be one.
+    /// Handles a replica's handshake bytes, as a shard does before it hands the connection over.
     pub fn front(&mut self, id: LinkId, bytes: &[u8], world: &mut World) {
         let Some(wire) = world.wires.all.get_mut(&id) else { return };
         let Phase::Front(held, capabilities) = &mut wire.phase else { return };
@@ -746,7 +746,7 @@ impl Node {
         }
     }
 
-    /// Whether the stream goes on or not is known beforehand.
+    /// Admits a replica, and checks that it resyncs partially exactly when it should.
     fn join(&mut self, link: LinkId, handshake: ReplicaHandshake, world: &mut World) {
         let request = handshake.request.clone();
         let args = request.args();
@@ -760,20 +760,20 @@ impl Node {
         let is_own = history.id() == id;
         let is_second = history.second().is_some_and(|(second, valid_to)| second == id && asked <= valid_to as i64);
         let serves = self.role == Role::Primary || self.upstream.as_ref().is_some_and(|upstream| upstream.is_up());
-        let goes_on = serves && !self.is_handing_over() && is_kept && (is_own || is_second);
-        if goes_on {
+        let should_resume = serves && !self.is_handing_over() && is_kept && (is_own || is_second);
+        if should_resume {
             let offset = asked as u64 - 1;
             assert!(world.truth.are_one(history.id(), &id, offset), "{id} is another history at {offset}");
         }
         let before = self.machine.counters();
         self.tell(Event::Joined { link, handshake: Box::new(handshake) }, world);
         let counters = self.machine.counters();
-        let went_on = counters.sync_partial_ok > before.sync_partial_ok;
-        // The machine may not have heard yet that its stream ends.
-        let goes_on =
-            goes_on || (went_on && is_kept && (is_own || is_second) && matches!(self.role, Role::Demoting { .. }));
-        assert_eq!(went_on, goes_on, "{id} at {asked}, where the backlog reaches: {is_kept}, as {:?}", self.role);
-        world.summary.partial += u64::from(went_on);
+        let resumed = counters.sync_partial_ok > before.sync_partial_ok;
+        // The state machine may not have received `Demoted` yet.
+        let should_resume = should_resume
+            || (resumed && is_kept && (is_own || is_second) && matches!(self.role, Role::Demoting { .. }));
+        assert_eq!(resumed, should_resume, "{id} at {asked}, where the backlog reaches: {is_kept}, as {:?}", self.role);
+        world.summary.partial += u64::from(resumed);
         world.summary.full += counters.sync_full - before.sync_full;
     }
 }

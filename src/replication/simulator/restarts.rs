@@ -6,7 +6,7 @@ use crate::replication::primary::Event as PrimaryEvent;
 use crate::replication::replica::link::Position;
 use crate::replication::replica::stream::Stream;
 
-/// What a replica has saved.
+/// A replica's saved data and position.
 #[derive(Clone)]
 pub struct Dump {
     data: Vec<State>,
@@ -15,7 +15,7 @@ pub struct Dump {
 }
 
 impl Node {
-    /// Saves the data of a replica, if they are at rest and belong to a history.
+    /// Saves a replica's data if nothing is in flight and it belongs to a history.
     pub fn save(&mut self) {
         if self.role == Role::Replica
             && self.applier.is_idle()

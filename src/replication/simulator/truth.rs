@@ -1,7 +1,7 @@
-//! What the data are at every offset of every history: told by the primaries' writes as they happen, for replicas to be held against.
+//! The simulation's oracle: the expected data at every offset of every history, against which replicas are checked.
 //!
-//! A [`Recorder`] reads a primary's stream as it comes into being and compares it, command by command, with what the cores wrote, in the order of
-//! the batches' numbers.
+//! A [`Recorder`] reads a primary's stream as it is produced, and compares each command with the shards' writes in
+//! batch order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -13,14 +13,14 @@ use crate::journal::stream::Stream;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs};
 
-/// A command that clients may use and replicas do not know: it deletes.
+/// A command that clients may use and replicas do not know. It deletes its keys.
 pub const UNKNOWN: &[u8] = b"NEWCOMMAND";
 
-/// A key of a database.
+/// A database number and a key.
 pub type Key = (u16, Vec<u8>);
 pub type State = BTreeMap<Key, Bytes>;
 
-/// What a command does.
+/// The effect of a command on the data.
 pub enum Effect {
     Set(Key, Bytes),
     Delete(Key),
@@ -36,7 +36,7 @@ impl Effect {
             b"MSET" => (1..args.len()).step_by(2).map(set).collect(),
             b"DEL" | UNKNOWN => (1..args.len()).map(|i| Effect::Delete(key(i))).collect(),
             b"FLUSHDB" => vec![Effect::Flush(db)],
-            other => panic!("nobody has written {:?}", other.escape_ascii().to_string()),
+            other => panic!("the simulation never writes {:?}", other.escape_ascii().to_string()),
         }
     }
 
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Written {
     }
 }
 
-/// The commands at the beginning of `bytes` that are whole, each with where it ends.
+/// Returns the complete commands at the start of `bytes`, each with its end offset.
 pub fn commands(bytes: &[u8]) -> Vec<(usize, OwnedArgs)> {
     let (mut at, mut found, mut parser) = (0, Vec::new(), Parser::default());
     while at < bytes.len() {
@@ -87,19 +87,19 @@ pub fn commands(bytes: &[u8]) -> Vec<(usize, OwnedArgs)> {
     found
 }
 
-/// What the cores of a node have written, by the numbers of their batches.
+/// The writes of a node's shards, by batch number.
 #[derive(Default)]
 pub struct Writes {
     batches: BTreeMap<u64, Vec<Written>>,
-    /// The data when all batches below the number are executed, and nothing else.
+    /// For each number, the data after exactly the batches below it.
     states: BTreeMap<u64, Rc<State>>,
-    /// The numbers before which something was written that is in no batch.
+    /// The batch numbers that were preceded by unlogged writes.
     restarts: BTreeMap<u64, Rc<State>>,
     state: State,
 }
 
 impl Writes {
-    /// A batch has got its number.
+    /// Records a batch that has just been numbered.
     pub fn closed(&mut self, batch: &LogBatch) {
         let mut written = Vec::new();
         for (db, bytes) in batch.iter() {
@@ -114,7 +114,7 @@ impl Writes {
         self.states.insert(batch.number + 1, Rc::new(self.state.clone()));
     }
 
-    /// From this number on batches go on from these data.
+    /// Records that the batches from `number` on start from `state`.
     pub fn restart(&mut self, number: u64, state: State) {
         self.state = state;
         let state = Rc::new(self.state.clone());
@@ -122,15 +122,15 @@ impl Writes {
         self.states.insert(number, state);
     }
 
-    /// The data behind all batches so far.
+    /// Returns the data after all batches so far.
     pub fn state(&self) -> &State {
         &self.state
     }
 }
 
-/// One history: the part of it that was made under its own ID.
+/// The part of a history that was written under its own ID.
 struct Told {
-    /// The node that made it.
+    /// The node that wrote it.
     maker: usize,
     parent: Option<String>,
     start: u64,
@@ -144,44 +144,44 @@ pub struct Truth {
 }
 
 impl Truth {
-    /// The data at an offset of a history, which is one between two commands.
+    /// Returns the data at `offset` of a history. The offset must be a command boundary.
     pub fn at(&self, id: &str, offset: u64) -> Option<&Rc<State>> {
-        let told = self.histories.get(id)?;
-        match &told.parent {
-            Some(parent) if offset < told.start => self.at(parent, offset),
-            _ => told.states.get(&offset),
+        let segment = self.histories.get(id)?;
+        match &segment.parent {
+            Some(parent) if offset < segment.start => self.at(parent, offset),
+            _ => segment.states.get(&offset),
         }
     }
 
-    /// The data at all offsets of a range.
+    /// Returns the data at every offset in `from..=to`.
     pub fn between(&self, id: &str, from: u64, to: u64) -> Vec<&Rc<State>> {
-        let Some(told) = self.histories.get(id) else { return Vec::new() };
-        let mut states: Vec<_> = told.states.range(from..=to.max(from)).map(|(_, state)| state).collect();
-        if let Some(parent) = told.parent.as_ref().filter(|_| from < told.start) {
-            states.extend(self.between(parent, from, to.min(told.start)));
+        let Some(segment) = self.histories.get(id) else { return Vec::new() };
+        let mut states: Vec<_> = segment.states.range(from..=to.max(from)).map(|(_, state)| state).collect();
+        if let Some(parent) = segment.parent.as_ref().filter(|_| from < segment.start) {
+            states.extend(self.between(parent, from, to.min(segment.start)));
         }
         states
     }
 
-    /// Whether `bytes` are those of a history behind `offset`.
+    /// Whether a history has `bytes` right after `offset`.
     pub fn has(&self, id: &str, offset: u64, bytes: &[u8]) -> bool {
-        let Some(told) = self.histories.get(id) else { return false };
-        let before = told.start.saturating_sub(offset).min(bytes.len() as u64) as usize;
+        let Some(segment) = self.histories.get(id) else { return false };
+        let before = segment.start.saturating_sub(offset).min(bytes.len() as u64) as usize;
         let (inherited, own) = bytes.split_at(before);
-        let from = (offset + before as u64).saturating_sub(told.start) as usize;
-        let shared = match &told.parent {
+        let from = (offset + before as u64).saturating_sub(segment.start) as usize;
+        let shared = match &segment.parent {
             Some(parent) => inherited.is_empty() || self.has(parent, offset, inherited),
             None => inherited.is_empty(),
         };
-        shared && told.bytes.get(from..from + own.len()) == Some(own)
+        shared && segment.bytes.get(from..from + own.len()) == Some(own)
     }
 
-    /// Whether two histories are one up to an offset.
+    /// Whether two histories are identical up to `offset`.
     pub fn are_one(&self, a: &str, b: &str, offset: u64) -> bool {
         self.owner(a, offset) == self.owner(b, offset)
     }
 
-    /// Under which ID the byte before an offset was made.
+    /// Returns the ID under which the byte before `offset` was written.
     fn owner<'a>(&'a self, id: &'a str, offset: u64) -> &'a str {
         match self.histories.get(id) {
             Some(Told { parent: Some(parent), start, .. }) if offset <= *start => self.owner(parent, offset),
@@ -189,24 +189,24 @@ impl Truth {
         }
     }
 
-    /// The node that made a history.
+    /// Returns the node that wrote a history.
     pub fn maker(&self, id: &str) -> Option<usize> {
-        self.histories.get(id).map(|told| told.maker)
+        self.histories.get(id).map(|segment| segment.maker)
     }
 
     fn told(&mut self, id: &str) -> &mut Told {
-        self.histories.get_mut(id).expect("a history is told from its beginning")
+        self.histories.get_mut(id).expect("a history is recorded from its beginning")
     }
 }
 
-/// Reads along with a primary's stream.
+/// Follows a primary's stream and records it in the oracle.
 pub struct Recorder {
     id: String,
-    /// Up to here it has read, and up to here it has understood.
+    /// The offsets up to which the stream has been read and parsed.
     read: u64,
     at: u64,
     unread: Vec<u8>,
-    /// The batch that comes next, the offset since when it does, and what of it has not come.
+    /// The next batch's number, the offset at which it became next, and its commands not yet seen.
     number: u64,
     number_since: u64,
     expected: VecDeque<Written>,
@@ -216,15 +216,15 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Begins where the stream is now.
+    /// Starts recording at the stream's current offset.
     pub fn begin(maker: usize, stream: &Stream, writes: &Writes, truth: &mut Truth) -> Recorder {
         let (history, number) = (stream.history(), stream.next_number());
         let (id, at) = (history.id().to_owned(), history.offset());
         let parent = history.second().filter(|(_, valid_to)| *valid_to == at + 1).map(|(id, _)| id.to_owned());
-        let state = writes.states.get(&number).expect("somebody knows the data at each number");
+        let state = writes.states.get(&number).expect("the data is recorded for each batch number");
         let states = BTreeMap::from([(at, Rc::clone(state))]);
-        let told = Told { maker, parent, start: at, bytes: Vec::new(), states };
-        assert!(truth.histories.insert(id.clone(), told).is_none(), "history {id} begins again");
+        let segment = Told { maker, parent, start: at, bytes: Vec::new(), states };
+        assert!(truth.histories.insert(id.clone(), segment).is_none(), "history {id} begins again");
         Recorder {
             id,
             read: at,
@@ -243,18 +243,18 @@ impl Recorder {
         &self.id
     }
 
-    /// The batches from a number on go on from other data: what is told of the moment is to be corrected.
+    /// Corrects the recorded states when the batches from `number` on start from different data.
     pub fn restarted(&mut self, number: u64, writes: &Writes, truth: &mut Truth) {
         if self.number == number {
             let state = &writes.states[&number];
             self.state = (**state).clone();
-            for (_, told) in truth.told(&self.id).states.range_mut(self.number_since..) {
-                *told = Rc::clone(state);
+            for (_, segment) in truth.told(&self.id).states.range_mut(self.number_since..) {
+                *segment = Rc::clone(state);
             }
         }
     }
 
-    /// Reads what the stream has that is new.
+    /// Reads and checks the stream's new bytes.
     pub fn read(&mut self, stream: &Stream, writes: &Writes, truth: &mut Truth) {
         let backlog = stream.bytes().expect("a stream that is recorded has bytes");
         assert_eq!(backlog.end(), stream.offset(), "offsets count what is in the backlog");
@@ -307,7 +307,7 @@ impl Recorder {
             self.number_since = self.at;
             match writes.restarts.get(&self.number) {
                 Some(state) => self.state = (**state).clone(),
-                None => assert_eq!(self.state, *writes.states[&self.number], "behind batch {}", self.number - 1),
+                None => assert_eq!(self.state, *writes.states[&self.number], "after batch {}", self.number - 1),
             }
         }
     }

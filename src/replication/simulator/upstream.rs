@@ -1,4 +1,4 @@
-//! A node's link to its primary, and what comes through it: what the executor does around the machines of a replica.
+//! A simulated node's link to its primary. It mirrors the control executor's glue around the replica's state machines.
 
 use super::node::{Node, Role, Work, World};
 use super::truth::{State, commands};
@@ -24,14 +24,14 @@ pub struct Upstream {
     pub target: usize,
     pub link: Link,
     pub wire: Option<u64>,
-    /// What has come and is not consumed, while the stream does not run.
+    /// Unconsumed input, while the link is not streaming.
     input: Vec<u8>,
     loading: Option<Loading>,
     attempts: u64,
 }
 
 impl Upstream {
-    /// Whether the primary is there, and the data are in order.
+    /// Whether the link is up and the data is in sync.
     pub fn is_up(&self) -> bool {
         self.link.is_streaming()
     }
@@ -40,25 +40,25 @@ impl Upstream {
         self.loading.as_mut().filter(|loading| loading.attempt == attempt)
     }
 
-    /// Whether the cores have all they should have of a snapshot at the moment.
+    /// Whether the loader has reached its in-flight limit.
     pub fn is_full(&self) -> bool {
         self.loading.as_ref().is_some_and(|loading| loading.loader.is_full())
     }
 }
 
-/// A snapshot that is coming.
+/// An incoming snapshot.
 pub struct Loading {
     attempt: u64,
     loader: Loader,
     position: Position,
     has_ended: bool,
-    /// The cores were told to let it take the place of the data.
+    /// The shards have been ordered to install it.
     installs: bool,
-    /// The old data are to be dropped, as soon as they are at rest.
+    /// The old data must be dropped once no command is in flight.
     flushes: bool,
     /// The node had keys when the snapshot began. They are dropped only once it has arrived whole.
     replaces_keys: bool,
-    /// The bytes that arrived before the node's data were at rest; `None` once the guard has seen them.
+    /// The bytes that arrived while commands were still in flight; `None` once the guard has seen them.
     unguarded: Option<Vec<u8>>,
     incoming: Vec<State>,
 }
@@ -112,7 +112,7 @@ impl Node {
         self.upstream = Some(Upstream { target, link, wire: None, input: Vec::new(), loading: None, attempts });
     }
 
-    /// A command has named the primary.
+    /// Records that a command has named the primary.
     pub fn obey(&mut self, world: &World) {
         self.is_ordered = true;
         if self.guard.order() {
@@ -135,7 +135,7 @@ impl Node {
         self.guard.in_sync(world.now_ms);
     }
 
-    /// The snapshot that is being loaded turns out to be damaged.
+    /// Fails the current load, as if the snapshot were damaged.
     pub fn fail_load(&mut self, world: &mut World) {
         let upstream = self.upstream.as_mut();
         if upstream.and_then(|upstream| upstream.loading.take_if(|loading| !loading.installs)).is_some() {
@@ -166,7 +166,7 @@ impl Node {
         self.standing.resume(self.machine.stream())
     }
 
-    /// Gives up the connection to the primary: what it brought and was not taken is forgotten.
+    /// Closes the connection to the primary and discards unconsumed input.
     pub fn leave_upstream(&mut self, world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         if let Some(wire) = upstream.wire.take() {
@@ -187,7 +187,7 @@ impl Node {
         self.tell(PrimaryEvent::Upstream { up: false }, world);
     }
 
-    /// Tells the link something, and does what it says.
+    /// Passes an event to the link and carries out the resulting actions.
     pub fn tell_link(&mut self, event: Event<'_>, world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         let mut actions = Vec::new();
@@ -197,7 +197,7 @@ impl Node {
         }
     }
 
-    /// Bytes of the primary have come.
+    /// Handles bytes from the primary.
     pub fn heard_upstream(&mut self, bytes: &[u8], world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         if upstream.is_up() {
@@ -252,7 +252,7 @@ impl Node {
                 if let Some(id) = new_id {
                     self.history = Some(id);
                 }
-                let id = self.history.clone().expect("whoever goes on has a history");
+                let id = self.history.clone().expect("a resuming replica has a history");
                 self.tell(PrimaryEvent::Continued { id, offset: self.machine.stream().offset() }, world);
                 self.tell(PrimaryEvent::Upstream { up: true }, world);
                 self.note_in_sync(world);
@@ -300,7 +300,7 @@ impl Node {
             let args = words.args();
             if args.is(0, "replconf") && args.is(1, "ack") {
                 let offset: u64 = String::from_utf8_lossy(args.get(2)).parse().expect("an offset");
-                let id = self.history.clone().expect("whoever acknowledges has a history");
+                let id = self.history.clone().expect("an acknowledging replica has a history");
                 assert_eq!(offset, self.applier.applied(), "what is acknowledged is applied, and all of it");
                 if let Some((_, before)) = self.last_ack.as_ref().filter(|(last, _)| *last == id) {
                     assert!(*before <= offset, "{before} of {id} was acknowledged before {offset}");
@@ -331,7 +331,7 @@ impl Node {
         }
     }
 
-    /// Shows the guard what has arrived of the snapshot. Only while the node's data are at rest.
+    /// Shows the guard the snapshot bytes received so far. No command may be in flight.
     fn consult_guard(&mut self, world: &mut World) {
         let own_keys = self.all().len() as u64;
         let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading.as_mut()) else { return };
@@ -372,7 +372,7 @@ impl Node {
         }
     }
 
-    /// Drops the old data before new ones are here: from then on the node has no position.
+    /// Drops the old data before the new is loaded, after which the node has no position.
     fn try_flush(&mut self, world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         let is_due = |loading: &&mut Loading| loading.flushes && (loading.has_ended || !loading.replaces_keys);
@@ -387,7 +387,7 @@ impl Node {
         }
     }
 
-    /// Asks for the moment at which the new data take the place of the old, once both are at rest.
+    /// Schedules the swap to the new data, once it is fully loaded and no command is in flight.
     pub fn try_install(&mut self, world: &mut World) {
         if !self.applier.is_idle() || self.standing.is_being_replaced() {
             return;
@@ -406,11 +406,11 @@ impl Node {
         self.check_sacrifice(world);
     }
 
-    /// The new data are there.
+    /// Resumes replication after the new data has been installed.
     pub fn replaced(&mut self, attempt: u64, world: &mut World) {
         let (Position { id, offset }, database) = self.standing.replaced().expect("it was asked for");
         if self.last_ack.as_ref().is_some_and(|(last, before)| *last == id && offset < *before) {
-            // A snapshot of another replica that is behind; nobody else has so little.
+            // Only a snapshot from another, lagging replica can have a lower offset.
             let target = self.upstream.as_ref().map(|upstream| upstream.target);
             let is_awaited = self.upstream.as_mut().is_some_and(|upstream| upstream.loading_of(attempt).is_some());
             assert!(!is_awaited || world.truth.maker(&id) != target, "{id} goes back to {offset}");
@@ -449,7 +449,7 @@ impl Node {
         }
     }
 
-    /// Something that was taken from the stream is applied.
+    /// Resumes everything that waited for more of the stream to be applied.
     pub fn applied_more(&mut self, world: &mut World) {
         self.try_cut(world);
         self.take_units(world);
@@ -478,8 +478,8 @@ impl Node {
             }
         }
         if !consumed.is_empty() {
-            let id = self.history.as_ref().expect("a stream is of a history");
-            assert!(world.truth.has(id, offset, &consumed), "the stream of {id} behind {offset} is another one");
+            let id = self.history.as_ref().expect("a stream belongs to a history");
+            assert!(world.truth.has(id, offset, &consumed), "the stream of {id} differs after {offset}");
             self.tell(PrimaryEvent::Stream(&consumed), world);
             let ours = self.machine.stream();
             assert_eq!((ours.history().id(), ours.offset()), (id_of(&self.history), self.stream.offset()));
@@ -494,14 +494,14 @@ impl Node {
         }
     }
 
-    /// The other end has closed the connection, or the network has.
+    /// Handles a connection that the peer or the network has closed.
     pub fn upstream_ended(&mut self, id: u64, world: &mut World) {
         if self.upstream.as_ref().is_some_and(|upstream| upstream.wire == Some(id)) {
             self.tell_link(Event::Ended(Some("it was cut")), world);
         }
     }
 
-    /// A connection is made, or refused.
+    /// Completes or refuses a connection attempt.
     pub fn connected(&mut self, id: u64, world: &mut World) {
         let Some(wire) = world.wires.all.get_mut(&id) else { return };
         if matches!(wire.phase, Phase::Refused) {

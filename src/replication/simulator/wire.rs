@@ -1,14 +1,14 @@
-//! Connections between nodes: bytes on the way in each direction, that may be cut at any of them.
+//! Simulated connections between nodes: the bytes in flight in each direction, which may be cut at any point.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::commands::replication::ReplicaCapabilities;
 
-/// Bytes on their way to one end.
+/// The bytes in flight in one direction.
 #[derive(Default)]
 pub struct Pipe {
     pub bytes: VecDeque<u8>,
-    /// Behind the bytes comes the end.
+    /// The connection ends after these bytes.
     pub over: bool,
 }
 
@@ -31,11 +31,11 @@ impl Pipe {
 
 pub enum Phase {
     Connecting,
-    /// Nobody is there.
+    /// The target node is down.
     Refused,
-    /// A core of the primary answers: what has come and is not understood, and what the replica has said of itself.
+    /// A shard of the primary runs the handshake. Holds the unparsed input and the capabilities announced so far.
     Front(Vec<u8>, ReplicaCapabilities),
-    /// The replication executor has it.
+    /// The connection has been handed to the control executor.
     Joined,
 }
 
@@ -45,14 +45,14 @@ pub struct Wire {
     pub phase: Phase,
     pub to_primary: Pipe,
     pub to_replica: Pipe,
-    /// The send of the primary that is under way.
+    /// The rest of the primary's send in flight.
     pub unsent: VecDeque<u8>,
     pub replica_is_open: bool,
     pub primary_is_open: bool,
     pub stalled_until_ms: u64,
 }
 
-/// All connections, by the number that is also the link's.
+/// All connections, by their link ID.
 #[derive(Default)]
 pub struct Wires {
     next: u64,
@@ -97,7 +97,7 @@ impl Wires {
         self.forget(id);
     }
 
-    /// The network breaks a connection: nothing of what was on its way arrives.
+    /// Breaks a connection and drops all bytes in flight.
     pub fn cut(&mut self, id: u64) {
         if let Some(wire) = self.all.get_mut(&id) {
             wire.unsent.clear();
@@ -109,7 +109,7 @@ impl Wires {
         }
     }
 
-    /// A node dies, with its ends.
+    /// Cuts all connections of a dead node and closes its ends.
     pub fn died(&mut self, node: usize) {
         let ends = |wire: &Wire| (wire.replica == node, wire.primary == node);
         let ids: Vec<_> = self.all.iter().filter(|(_, wire)| ends(wire) != (false, false)).map(|(id, _)| *id).collect();

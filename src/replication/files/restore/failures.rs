@@ -1,9 +1,9 @@
-//! Decides what happens when a file does not load whole, and explains it to the operator.
+//! Decides what happens when a file cannot be loaded completely, and explains it to the operator.
 //!
 //! Invariants
 //! - A file is called damaged only if its bytes are malformed, not if this node merely cannot use them.
-//! - Only an end that is the beginning of well-formed commands counts as torn.
-//! - A command that fails ends the start, unless the configuration says that it may have failed originally.
+//! - A tail counts as torn only if it is a prefix of well-formed commands.
+//! - A failing command aborts start-up, unless the configuration says that it may have failed originally.
 
 use std::fs::File;
 
@@ -44,14 +44,14 @@ impl Restore {
                 format!("was written by a newer server or has a wrong byte, {error}. {USE_ITS_WRITER}")
             }
             (LoadError::Damaged(_) | LoadError::Trailing { .. }, _) => format!(
-                "is damaged {error}. 'basalt check-rdb {place}' tells more; restore it from a backup, or move it away \
+                "is damaged {error}. 'basalt check-rdb {place}' shows details; restore it from a backup, or move it away \
                  to begin without its data."
             ),
         };
         give_up(&format!("Fatal error loading the DB, check server logs. Exiting. {place} {what}"))
     }
 
-    /// Ends the process if the bytes `from..end` are malformed. An end in the middle of a command is not.
+    /// Exits if the bytes `from..end` are malformed. Ending inside a command does not count as malformed.
     fn refuse_malformed(&self, from: u64, end: u64) {
         self.inspect(|bytes| {
             let bytes = bytes.get(..end as usize).unwrap_or(bytes);
