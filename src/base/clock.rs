@@ -13,7 +13,7 @@ pub fn unix_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }
 
-/// A reading of a monotonic counter that costs a few nanoseconds: the CPU's time stamp counter where there is one.
+/// Reads a monotonic counter in a few nanoseconds. Uses the CPU's time stamp counter where one exists.
 #[inline]
 pub fn ticks() -> u64 {
     #[cfg(test)]
@@ -32,7 +32,7 @@ pub fn ticks() -> u64 {
     }
 }
 
-/// How long the calibration looks at the counter; its error is below one part in a thousand.
+/// How long calibration samples the counter. The resulting error is below 0.1%.
 const CALIBRATION: Duration = Duration::from_millis(2);
 
 fn nanoseconds_per_tick() -> f64 {
@@ -47,7 +47,7 @@ fn nanoseconds_per_tick() -> f64 {
     })
 }
 
-/// Converts tick differences to time. Made once per executor, as the first one calibrates the counter.
+/// Converts tick differences to time. Create it once per executor, because the first call calibrates the counter.
 #[derive(Clone, Copy)]
 pub struct TickRate(f64);
 
@@ -60,12 +60,12 @@ impl TickRate {
         TickRate(nanoseconds_per_tick())
     }
 
-    /// The ticks of a duration.
+    /// Converts nanoseconds to ticks.
     pub fn ticks(self, nanoseconds: u64) -> u64 {
         (nanoseconds as f64 / self.0) as u64
     }
 
-    /// Nanoseconds between two readings; 0 if the counter went backwards (a thread that changed CPUs).
+    /// Returns the nanoseconds between two readings, or 0 if the counter went backwards (the thread changed CPUs).
     #[inline]
     pub fn nanoseconds(self, from: u64, to: u64) -> u64 {
         (to.saturating_sub(from) as f64 * self.0) as u64
@@ -82,7 +82,7 @@ pub mod simulated {
         static STEP: Cell<Option<u64>> = const { Cell::new(None) };
     }
 
-    /// From now on, every reading on this thread takes so long.
+    /// Makes every later reading on this thread advance the counter by `nanoseconds`.
     pub fn set_step(nanoseconds: u64) {
         STEP.set(Some(nanoseconds));
     }

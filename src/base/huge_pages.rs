@@ -1,13 +1,14 @@
-//! Which parts of the allocator's memory get transparent huge pages, in a node with many shards.
+//! Transparent huge page policy for the allocator's memory on nodes with many shards.
 //!
 //! mimalloc gives each thread its own block of 64 KiB or more per size class. An inactive shard uses a few KiB of each,
-//! but huge pages would make all of them resident: several MiB per shard. Data fills its blocks, and is found faster
-//! in huge pages. So the allocator's first address ranges are cut into regions of one huge page, and a thread decides:
-//! - a region that is mostly resident becomes a huge page, which costs next to no memory
-//! - a region that is sparsely used keeps small pages
-//! - an untouched region gets a huge page at its first fault only once the node holds much data
+//! but huge pages would make all of them resident: several MiB per shard. Data, in contrast, fills its blocks and is
+//! faster to access in huge pages. So the allocator's first address ranges are split into regions of one huge page
+//! each, and a background thread applies these rules:
+//! - A region that is mostly resident becomes a huge page, which costs almost no extra memory.
+//! - A region that is sparsely used keeps small pages.
+//! - An untouched region gets a huge page at its first fault only once the node holds enough data.
 //!
-//! A node with few shards wastes little, and leaves all of this to the allocator and the kernel.
+//! A node with few shards wastes little memory, so it leaves the decision to the allocator and the kernel.
 
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
@@ -19,39 +20,40 @@ use super::sys::{self, PageAdvice, SmallPages};
 
 /// Up to this number of shards, all memory may be in huge pages.
 const FEW_SHARDS: usize = 4;
-/// Address space that is managed per shard: more than the blocks of a shard without data take.
+/// Managed address space per shard. It exceeds the size of an empty shard's blocks.
 const MANAGED_BYTES_PER_SHARD: usize = 16 << 20;
-/// From this much used memory per shard on, new memory is most likely filled by data.
+/// Used bytes per shard above which new memory will most likely be filled with data.
 const MUCH_DATA_PER_SHARD: usize = 2 << 20;
-/// A region becomes a huge page when this share of it is resident, and returns to small pages below the second share.
+/// A region becomes a huge page at `DENSE_PERCENT` resident, and returns to small pages below `SPARSE_PERCENT`.
 const DENSE_PERCENT: usize = 75;
 const SPARSE_PERCENT: usize = 50;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
-/// Regions that are copied into huge pages per review. Each copy stalls the threads that touch that region.
+/// Maximum regions collapsed into huge pages per review. Each collapse stalls the threads that touch that region.
 const COLLAPSES_PER_REVIEW: usize = 16;
 const SETTINGS: &str = "/sys/kernel/mm/transparent_hugepage";
 
 static HELD_BACK: Mutex<Option<SmallPages>> = Mutex::new(None);
 static MANAGED: Mutex<Option<Regions>> = Mutex::new(None);
 
-/// Keeps huge pages from the process until [`prepare_for`] knows its shards. To be called before the first allocation.
+/// Disables huge pages for the process until [`prepare_for`] supplies the shard count. Call it before the first
+/// allocation.
 pub fn hold_back() {
     *HELD_BACK.lock().unwrap_or_else(PoisonError::into_inner) = SmallPages::begin();
 }
 
-/// Prepares for a node of `shards` shards; to be called before their threads start. Where the kernel has no huge pages
-/// or a sandbox hides what this needs, it does nothing.
+/// Selects the policy for a node with `shards` shards. Call it before their threads start. Does nothing if the kernel
+/// has no huge pages or a sandbox hides the required interfaces.
 pub fn prepare_for(shards: usize) {
-    let held_back = HELD_BACK.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let guard = HELD_BACK.lock().unwrap_or_else(PoisonError::into_inner).take();
     if shards > FEW_SHARDS {
         manage(shards);
-    } else if let Some(held_back) = held_back {
-        drop(held_back);
+    } else if let Some(guard) = guard {
+        drop(guard);
         collapse_touched_regions();
     }
 }
 
-/// Makes huge pages where faults would have got them without [`hold_back`].
+/// Creates huge pages in the regions where page faults would have created them without [`disable_at_startup`].
 fn collapse_touched_regions() {
     let (Some(region_bytes), Some(arena)) = (huge_page_bytes(), memory::first_arena()) else { return };
     let mut flags = Vec::new();
@@ -62,14 +64,14 @@ fn collapse_touched_regions() {
     }
 }
 
-/// The size of a transparent huge page; `None` if the host has none or has switched them off.
+/// Returns the size of a transparent huge page, or `None` if the host lacks them or has disabled them.
 fn huge_page_bytes() -> Option<usize> {
     let setting = |name: &str| fs::read_to_string(format!("{SETTINGS}/{name}")).ok();
     setting("enabled").filter(|enabled| !enabled.contains("[never]"))?;
     setting("hpage_pmd_size")?.trim().parse().ok().filter(|bytes| *bytes > 0)
 }
 
-/// The start addresses of the whole regions within `addresses`.
+/// Returns the start addresses of the regions that lie entirely within `addresses`.
 fn region_starts(addresses: &Range<usize>, region_bytes: usize) -> impl Iterator<Item = usize> + use<> {
     (addresses.start.div_ceil(region_bytes)..addresses.end / region_bytes).map(move |number| number * region_bytes)
 }
@@ -107,7 +109,7 @@ impl Pages {
         match (self, resident_percent) {
             (_, 0) if has_much_data => Pages::HugeAtFault,
             (_, DENSE_PERCENT..) | (Pages::Huge, SPARSE_PERCENT..) => Pages::Huge,
-            // The kernel had no huge page at the fault, and may make one later.
+            // The kernel had no huge page available at the fault, and may create one later.
             (Pages::HugeAtFault, 1..) if has_much_data => Pages::HugeAtFault,
             _ => Pages::Small,
         }
@@ -116,10 +118,10 @@ impl Pages {
 
 struct Regions {
     region_bytes: usize,
-    /// The start address of each region, with its pages.
+    /// The start address and page state of each region.
     regions: Vec<(usize, Pages)>,
     shards: usize,
-    /// The resident bytes of the process at the last review that left nothing to do.
+    /// The resident bytes of the process at the last review that finished all its work.
     reviewed_at: Option<usize>,
 }
 
@@ -128,7 +130,7 @@ impl Regions {
         Some(Regions { region_bytes: huge_page_bytes()?, regions: Vec::new(), shards: 0, reviewed_at: None })
     }
 
-    /// Manages enough address space for `shards` shards.
+    /// Extends the managed address space to fit `shards` shards.
     fn cover(&mut self, shards: usize) {
         if self.shards == 0 {
             memory::first_arena().into_iter().for_each(|arena| self.add(arena));
@@ -153,7 +155,7 @@ impl Regions {
         }
     }
 
-    /// Gives each region the pages that fit its use. Returns false if some have to wait for the next review.
+    /// Adjusts the page size of each region to its usage. Returns false if some regions must wait for the next review.
     fn review(&mut self) -> bool {
         let has_much_data = memory::used_bytes() >= self.shards * MUCH_DATA_PER_SHARD;
         let (mut collapses, mut flags) = (0, Vec::new());

@@ -1,13 +1,13 @@
-//! The global allocator: mimalloc, with an exact count of the bytes it has handed out.
+//! The global allocator: mimalloc, with an exact count of allocated bytes.
 //!
 //! Invariants
-//! - every block is counted by its size class (what mimalloc really sets aside), computed from the layout alone, so the
-//!   count of a free always equals the count of its allocation
-//! - a thread counts into a slot that only it writes; a block freed by another thread than its allocator makes one slot
-//!   negative and another too large, and the sum stays exact
-//! - a slot outlives its thread with its count in it, and the next thread that claims it counts on from there
+//! - Every block is counted by its size class (the size that mimalloc reserves). The class is computed from the layout
+//!   alone, so a free always subtracts what its allocation added.
+//! - Each thread counts in a slot that only it writes. Freeing a block on another thread makes one slot too small (even
+//!   negative) and another too large, but the sum stays exact.
+//! - A slot keeps its count when its thread exits, and the next thread that claims it continues from that count.
 //!
-//! Memory that does not come from the allocator (mappings of our own) is added with [`adjust`].
+//! Memory that bypasses the allocator (direct mappings) is added with [`adjust`].
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -17,16 +17,17 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use mimalloc::MiMalloc;
 
-/// Threads that count without contention; any further ones share a slot of their own. A node has a thread per core and a few more.
+/// Number of threads that can count without contention. Further threads share one extra slot. A node has one thread per
+/// executor and a few more.
 const SLOTS: usize = 256;
 
-/// Up to here a block's size class is computed here; above, mimalloc is asked.
+/// Size classes up to this size are computed locally. Larger ones are queried from mimalloc.
 const COMPUTED_CLASSES_BYTES: usize = 32 << 10;
 
-/// Blocks come from the system's allocator, the only one that AddressSanitizer watches, and are counted all the same.
+/// Whether blocks come from the system allocator, the only one that AddressSanitizer checks. They are still counted.
 const FROM_SYSTEM: bool = cfg!(feature = "system-allocator");
 
-/// A pair of cache lines, since the prefetcher fetches them in pairs.
+/// One thread's byte counter. It is aligned to two cache lines, because the prefetcher fetches lines in pairs.
 #[repr(align(128))]
 struct Slot {
     bytes: AtomicI64,
@@ -34,19 +35,19 @@ struct Slot {
 }
 
 static REGISTRY: [Slot; SLOTS] = [const { Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(false) } }; SLOTS];
-/// For threads without a slot: those beyond `SLOTS`, and those whose slot is already given back at their end.
+/// The slot for threads without their own: threads beyond `SLOTS`, and exiting threads that have released theirs.
 static SHARED: Slot = Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(true) };
-/// Slots at or above this were never claimed.
+/// Slots at or above this index have never been claimed.
 static CLAIMED: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// Constant and without a destructor, so it can be used at any moment of a thread's life.
+    /// This thread's slot. It is const-initialized and has no destructor, so it is usable throughout the thread's life.
     static MINE: Cell<Option<&'static Slot>> = const { Cell::new(None) };
     static RELEASE: Release = const { Release };
 }
 
-/// Gives the thread's slot back when the thread ends.
+/// Releases the thread's slot when the thread exits.
 struct Release;
 
 impl Drop for Release {
@@ -59,24 +60,25 @@ impl Drop for Release {
     }
 }
 
-/// mimalloc with counters; to be installed as the `#[global_allocator]`.
+/// mimalloc with byte counters. Install it as the `#[global_allocator]`.
 ///
-/// mimalloc aligns every block to its class, up to 16 bytes, but its *aligned* entry points do not rely on that: asked for 96 bytes
-/// aligned to 8 they hand out a block of 112. So they are only used for stricter alignments.
+/// mimalloc aligns every block to its class, up to 16 bytes, but its *aligned* entry points do not rely on that: a
+/// request for 96 bytes aligned to 8 returns a block of 112. So they are only used for stricter alignments.
 pub struct Counting;
 
-/// Whether mimalloc's plain blocks of that size are aligned enough.
+/// Returns whether mimalloc's default alignment for this size satisfies `layout`.
 #[inline]
 fn is_plain(layout: Layout) -> bool {
     layout.align() <= 8 || (layout.align() <= 16 && layout.size() > 8)
 }
 
-// SAFETY: every method passes its arguments on to one allocator, which upholds the contract; plain blocks are only used where their
-// alignment suffices, and either kind may be given to `mi_free` and `mi_realloc`. Counting neither allocates nor unwinds.
+// SAFETY: every method forwards its arguments to one allocator, which upholds the contract. The unaligned entry points
+// are only used where their alignment suffices, and `mi_free` and `mi_realloc` accept blocks of either kind. Counting
+// neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         let block = unsafe {
             if FROM_SYSTEM {
                 System.alloc(layout)
@@ -92,7 +94,7 @@ unsafe impl GlobalAlloc for Counting {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         let block = unsafe {
             if FROM_SYSTEM {
                 System.alloc_zeroed(layout)
@@ -109,14 +111,14 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         adjust(-(good_size(layout.size()) as i64));
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { if FROM_SYSTEM { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) } }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         let plain = is_plain(layout) && (layout.align() <= 8 || new_size > 8);
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         let moved = unsafe {
             if FROM_SYSTEM {
                 System.realloc(block, layout, new_size)
@@ -141,7 +143,7 @@ fn count_new(block: *mut u8, layout: Layout) -> *mut u8 {
     block
 }
 
-/// Counts bytes that were obtained (or, negative, given back) past the allocator.
+/// Counts bytes that were obtained outside the allocator, or released if `bytes` is negative.
 #[inline]
 pub fn adjust(bytes: i64) {
     let slot = MINE.get().unwrap_or_else(claim);
@@ -168,7 +170,7 @@ fn claim() -> &'static Slot {
     // Set first: registering the destructor may itself allocate.
     MINE.set(Some(slot));
     if RELEASE.try_with(|_| ()).is_err() {
-        // The thread is already past its destructors: nobody would give the slot back.
+        // The thread's destructors have already run, so the slot would never be released.
         MINE.set(Some(&SHARED));
         slot.owned.store(false, Ordering::Release);
         return &SHARED;
@@ -176,20 +178,20 @@ fn claim() -> &'static Slot {
     slot
 }
 
-/// Bytes handed out and not yet freed, over all threads. Exact when no thread allocates meanwhile.
+/// Returns the bytes allocated and not yet freed by all threads. Exact if no thread allocates concurrently.
 pub fn used_bytes() -> usize {
     let claimed = CLAIMED.load(Ordering::Acquire);
     let own: i64 = REGISTRY[..claimed].iter().map(|slot| slot.bytes.load(Ordering::Relaxed)).sum();
     usize::try_from(own + SHARED.bytes.load(Ordering::Relaxed)).unwrap_or(0)
 }
 
-/// Notes the present use and returns the largest that was ever noted. To be called by a timer and before peaks are shown.
+/// Samples current usage and returns the highest sample so far. Call it from a timer and before reporting the peak.
 pub fn peak_bytes() -> usize {
     let used = used_bytes();
     PEAK.fetch_max(used, Ordering::Relaxed).max(used)
 }
 
-/// Bytes of the process in physical memory, from `/proc/self/statm`.
+/// Returns the resident set size of the process, from `/proc/self/statm`.
 pub fn resident_bytes() -> std::io::Result<usize> {
     let text = std::fs::read_to_string("/proc/self/statm")?;
     let pages = text.split_ascii_whitespace().nth(1).and_then(|field| field.parse::<usize>().ok());
@@ -198,20 +200,22 @@ pub fn resident_bytes() -> std::io::Result<usize> {
     Ok(pages * super::sys::page_bytes())
 }
 
-/// Bytes that each counting thread has handed out, less what it freed; for MEMORY MALLOC-STATS.
+/// Returns the net allocated bytes of each counter slot, for MEMORY MALLOC-STATS.
 pub fn by_thread() -> Vec<i64> {
     let claimed = CLAIMED.load(Ordering::Acquire);
     REGISTRY[..claimed].iter().map(|slot| slot.bytes.load(Ordering::Relaxed)).collect()
 }
 
-/// Bytes the calling thread has handed out, less what it freed.
+/// Returns the net bytes allocated by the calling thread.
 pub fn thread_bytes() -> i64 {
     MINE.get().map_or(0, |slot| slot.bytes.load(Ordering::Relaxed))
 }
 
-/// Bytes in use that `maxmemory` does not count: they tell clients of evicted keys, and evicting more for them would add to that.
+/// Bytes in use that `maxmemory` ignores. They hold messages that notify clients of evicted keys, so evicting more keys
+/// to make room would only add to them.
 ///
-/// A field beside the buffer whose memory it counts, and declared after it: so it moves with the buffer, and is dropped right after it.
+/// Declare this field right after the buffer whose memory it counts. It then moves with the buffer and is dropped right
+/// after it.
 #[derive(Debug, Default)]
 pub struct Uncounted(usize);
 
@@ -221,13 +225,14 @@ struct AllUncounted(AtomicUsize);
 static UNCOUNTED: AllUncounted = AllUncounted(AtomicUsize::new(0));
 
 impl Uncounted {
-    /// An upper estimate of what is about to be allocated, held until [`Uncounted::add_since`] knows the figure: other cores may look in between.
+    /// Reserves an upper estimate for an upcoming allocation. Hold it until [`Uncounted::add_since`] has the real size,
+    /// because other shards may check memory usage in between.
     pub fn ahead(bytes: usize) -> Uncounted {
         UNCOUNTED.0.fetch_add(bytes, Ordering::Relaxed);
         Uncounted(bytes)
     }
 
-    /// Adds what the calling thread has come to use since [`thread_bytes`] was `before`.
+    /// Adds the growth of the calling thread's usage since [`thread_bytes`] returned `before`.
     pub fn add_since(&mut self, before: i64) {
         let grown = usize::try_from(thread_bytes() - before).unwrap_or(0);
         if grown > 0 {
@@ -241,9 +246,9 @@ impl Uncounted {
         self.0 == 0
     }
 
-    /// Hands over up to `most` of them.
-    pub fn take(&mut self, most: usize) -> Uncounted {
-        let taken = self.0.min(most);
+    /// Splits off up to `max_bytes` of the count.
+    pub fn take(&mut self, max_bytes: usize) -> Uncounted {
+        let taken = self.0.min(max_bytes);
         self.0 -= taken;
         Uncounted(taken)
     }
@@ -258,45 +263,46 @@ impl Drop for Uncounted {
     }
 }
 
-/// All [`Uncounted`] bytes together.
+/// Returns the sum of all [`Uncounted`] bytes.
 #[inline]
 pub fn uncounted_bytes() -> usize {
     UNCOUNTED.0.load(Ordering::Relaxed)
 }
 
-/// Gives free pages of the calling thread back to the system (MEMORY PURGE).
+/// Returns the calling thread's free pages to the operating system (MEMORY PURGE).
 pub fn release() {
     mi_collect(true);
 }
 
-/// Whether the memory around a block of this allocator is mostly free, and would be all free without such blocks.
+/// Returns whether `block` is in a mostly empty allocator page, which moving such blocks would free.
 #[inline]
 pub fn is_sparse<T>(block: &T) -> bool {
-    /// A page of the allocator with fewer of its blocks in use, in percent. Its emptiest pages are those that it fills first.
+    /// A page is sparse if less than this percentage of its blocks is in use. The allocator fills its emptiest pages
+    /// first.
     const SPARSE_PERCENT: usize = 60;
     #[cfg(test)]
     if tests::ALL_IS_SPARSE.get() {
         return true;
     }
     if FROM_SYSTEM {
-        return false; // no page of mimalloc's
+        return false; // not a mimalloc page
     }
-    // SAFETY: reads counters of the page that the block is in, which stays as long as the block. Another thread that allocates there may be changing
-    // them: the answer is then about what it was or will be.
+    // SAFETY: this reads the counters of the block's page, which lives as long as the block. Another thread that
+    // allocates in the page may be changing them, in which case the result reflects the old or the new value.
     unsafe {
         mi_unsafe_heap_page_is_under_utilized(std::ptr::null_mut(), std::ptr::from_ref(block).cast(), SPARSE_PERCENT)
     }
 }
 
-/// What a walk over blocks has done that moves those that stand alone.
+/// Statistics of a defragmentation pass, which moves blocks out of sparse pages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Moves {
-    /// Values and elements that were looked at.
+    /// Number of values and elements examined.
     pub seen: usize,
     pub bytes: usize,
 }
 
-/// Moves what a vector holds, with as much room, if it stands alone in memory. How many bytes were moved.
+/// Reallocates `vector` with the same capacity if it is in a sparse page. Returns the number of bytes moved.
 pub fn relocate<T>(vector: &mut Vec<T>) -> usize {
     if !vector.first().is_some_and(is_sparse) {
         return 0;
@@ -307,7 +313,8 @@ pub fn relocate<T>(vector: &mut Vec<T>) -> usize {
     vector.len() * size_of::<T>()
 }
 
-/// Bytes of anonymous huge pages of the process (`AnonHugePages` in `/proc/self/smaps_rollup`); 0 where that cannot be read.
+/// Returns the process's bytes in anonymous huge pages (`AnonHugePages` in `/proc/self/smaps_rollup`), or 0 if
+/// unreadable.
 pub fn huge_page_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("AnonHugePages:"));
@@ -315,14 +322,15 @@ pub fn huge_page_bytes() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// The addresses of the mapping from which mimalloc takes its first blocks. To be called before any advice has split it.
+/// Returns the address range of the mapping that holds mimalloc's first blocks. Call it before `madvise` splits the
+/// mapping.
 pub(super) fn first_arena() -> Option<Range<usize>> {
     let maps = std::fs::read_to_string("/proc/self/maps").ok().filter(|_| !FROM_SYSTEM)?;
     let addresses = |line: &str| {
         let (start, end) = line.split(' ').next()?.split_once('-')?;
         Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
     };
-    // mimalloc has no function that names this arena, but its main heap keeps the oldest blocks there.
+    // mimalloc has no function that returns this arena, but its main heap keeps the oldest blocks there.
     let block = Box::new(0u8);
     maps.lines().filter_map(addresses).find(|mapping| mapping.contains(&std::ptr::from_ref(&*block).addr()))
 }
@@ -330,7 +338,7 @@ pub(super) fn first_arena() -> Option<Range<usize>> {
 /// Reserves address space that mimalloc uses before it reserves any more itself. Returns its addresses.
 pub(super) fn reserve_arena(bytes: usize) -> Option<Range<usize>> {
     let (mut arena, mut reserved) = (std::ptr::null_mut(), 0);
-    // SAFETY: both calls fill a live local, and the second gets the arena that the first has made.
+    // SAFETY: both calls write to a live local, and the second receives the arena that the first created.
     let start = unsafe {
         if FROM_SYSTEM || mi_reserve_os_memory_ex(bytes, true, false, false, &mut arena) != 0 {
             return None;
@@ -352,7 +360,7 @@ unsafe extern "C" {
     fn mi_realloc(block: *mut u8, bytes: usize) -> *mut u8;
 }
 
-/// The bytes mimalloc sets aside for a block of that size: steps of 16 up to 128, then four classes to each doubling.
+/// Returns the size class that mimalloc uses for `bytes`: steps of 16 up to 128, then four classes per doubling.
 #[inline]
 pub fn good_size(bytes: usize) -> usize {
     if bytes <= 8 {
@@ -375,7 +383,7 @@ pub mod tests {
     static GLOBAL: Counting = Counting;
 
     thread_local! {
-        /// Lets every block of the thread stand alone, so that all that can move does.
+        /// Treats every block as sparse on this thread, so that defragmentation moves everything it can.
         pub static ALL_IS_SPARSE: Cell<bool> = const { Cell::new(false) };
     }
 
@@ -386,7 +394,7 @@ pub mod tests {
         }
     }
 
-    /// What the count says is what mimalloc uses, also where alignment is asked for.
+    /// The counted size equals the size that mimalloc uses, including for aligned layouts.
     #[test]
     fn blocks_are_of_the_counted_class() {
         unsafe extern "C" {
@@ -395,7 +403,7 @@ pub mod tests {
         for size in (1..200).chain([592, 1000, 1168, 5000, 20_000]) {
             for align in [1, 2, 4, 8, 16] {
                 let layout = Layout::from_size_align(size, align).expect("a layout");
-                // SAFETY: allocated, looked at and freed with one layout.
+                // SAFETY: the block is allocated, inspected and freed with the same layout.
                 let (usable, aligned) = unsafe {
                     let block = GLOBAL.alloc(layout);
                     let looked_at = (mi_usable_size(block), block.addr().is_multiple_of(align));

@@ -1,6 +1,7 @@
-//! What every other folder may use: the clock, random numbers, the allocator with its accounting, prefetching, system calls.
+//! Low-level utilities for all other modules: the clock, random numbers, the allocator and its accounting, prefetching
+//! and system calls.
 //!
-//! Knows nothing of Redis, and of no other folder.
+//! Knows nothing about Redis, and depends on no other module.
 
 pub mod clock;
 pub mod huge_pages;

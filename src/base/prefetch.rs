@@ -1,10 +1,10 @@
 //! Cache prefetch hints.
 
-/// Asks the CPU for the cache line at an address; never faults, and is free to do nothing.
+/// Prefetches the cache line at an address. Never faults, and may do nothing.
 #[inline]
 pub fn line<T>(at: *const T) {
     #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch is a hint that any address may be given to.
+    // SAFETY: a prefetch is only a hint, and is valid for any address.
     unsafe {
         std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(at.cast());
     }

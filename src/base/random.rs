@@ -1,16 +1,16 @@
-//! Random numbers of the operating system.
+//! Random numbers from the operating system.
 
-/// 64 random bits of the operating system. Without any there can be neither identities nor seeds: the process does not go on.
+/// Returns 64 random bits from the operating system. Panics on failure, because ids and seeds require them.
 pub fn random_u64() -> u64 {
-    getrandom::u64().unwrap_or_else(|error| panic!("the operating system gives no random numbers: {error}"))
+    getrandom::u64().unwrap_or_else(|error| panic!("cannot get random numbers from the operating system: {error}"))
 }
 
-/// 40 random hex digits, as run and node ids have.
+/// Returns 40 random hex digits, the format of run ids and node ids.
 pub fn random_hex() -> String {
     random_hex_digits(40)
 }
 
-/// Random hex digits of the operating system, good for a password.
+/// Returns `count` random hex digits from the operating system, suitable for a password.
 pub fn random_hex_digits(count: usize) -> String {
     let digits: String = (0..count.div_ceil(16)).map(|_| format!("{:016x}", random_u64())).collect();
     digits[..count].to_owned()

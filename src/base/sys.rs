@@ -1,6 +1,8 @@
-//! System calls and C functions that `std` and `socket2` do not offer. Outside `runtime/`, only this module calls `libc`; other modules use just its constants.
+//! Wrappers for system calls and C functions that `std` and `socket2` do not offer. Outside `runtime/`, only this
+//! module calls `libc`; other modules use just its constants.
 //!
-//! Every function but [`fork`] is safe. `rustix` would not replace this module: it has no stable `fork`, `signalfd`, `getrusage` or `localtime_r`.
+//! Every function except [`fork`] is safe. `rustix` would not replace this module: it has no stable `fork`, `signalfd`,
+//! `getrusage` or `localtime_r`.
 
 use std::ffi::{c_char, c_int, c_short};
 use std::fs::File;
@@ -12,14 +14,14 @@ use std::process::Command;
 use std::time::Duration;
 use std::{io, mem, ptr, slice};
 
-/// The result of a call that returns -1 and sets `errno` when it fails.
+/// Converts the result of a call that returns -1 and sets `errno` on failure.
 fn checked(result: c_int) -> io::Result<c_int> {
     if result == -1 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
 // The machine
 
-/// Kernel name, release and architecture, as `uname -srm` prints them.
+/// Returns the kernel name, release and architecture, as `uname -srm` prints them.
 pub fn operating_system() -> String {
     // SAFETY: all zeroes is a valid `utsname`, and the call fills this live local.
     let name = unsafe {
@@ -35,7 +37,7 @@ pub fn operating_system() -> String {
 }
 
 fn sysconf(name: c_int) -> Option<usize> {
-    // SAFETY: sysconf has no preconditions. A negative answer means unknown.
+    // SAFETY: sysconf has no preconditions. A negative result means unknown.
     usize::try_from(unsafe { libc::sysconf(name) }).ok()
 }
 
@@ -43,7 +45,7 @@ pub fn page_bytes() -> usize {
     sysconf(libc::_SC_PAGESIZE).unwrap_or(4096)
 }
 
-/// Physical memory of the machine; 0 if unknown.
+/// Returns the machine's physical memory, or 0 if unknown.
 pub fn total_system_bytes() -> u64 {
     sysconf(libc::_SC_PHYS_PAGES).unwrap_or(0) as u64 * page_bytes() as u64
 }
@@ -51,7 +53,7 @@ pub fn total_system_bytes() -> u64 {
 /// Date and time of day: C's `struct tm`.
 pub type CalendarTime = libc::tm;
 
-/// A Unix time in the machine's time zone. The fields are meaningless if the year does not fit.
+/// Converts a Unix time to the machine's time zone. The fields are meaningless if the year does not fit.
 pub fn local_time(unix_seconds: u64) -> CalendarTime {
     let seconds = libc::time_t::try_from(unix_seconds).unwrap_or(libc::time_t::MAX);
     // SAFETY: all zeroes is a valid `tm`. Both pointers are to live locals, and the reentrant function keeps neither.
@@ -64,7 +66,7 @@ pub fn local_time(unix_seconds: u64) -> CalendarTime {
 
 // The process
 
-/// Processor time used so far, in the kernel and in user space.
+/// CPU time used so far, in the kernel and in user space.
 #[derive(Clone, Copy)]
 pub struct CpuTime {
     pub sys_us: u64,
@@ -92,7 +94,7 @@ impl CpuTime {
     }
 }
 
-/// Processor time that the calling thread has used so far.
+/// Returns the CPU time that the calling thread has used so far.
 pub fn thread_cpu_time() -> io::Result<Duration> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call fills this live local.
@@ -100,12 +102,12 @@ pub fn thread_cpu_time() -> io::Result<Duration> {
     Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
 
-/// Asks for small pages at these addresses.
+/// Advises the kernel to use small pages for these addresses.
 pub fn avoid_huge_pages(addresses: Range<usize>) {
     advise(addresses, PageAdvice::Small);
 }
 
-/// Which pages the kernel is to use for a range of addresses.
+/// The page size that the kernel should use for an address range.
 #[derive(Clone, Copy)]
 pub enum PageAdvice {
     Small,
@@ -114,20 +116,20 @@ pub enum PageAdvice {
     Collapse,
 }
 
-/// Gives the advice for page-aligned addresses. A kernel that cannot follow it leaves the pages as they are.
+/// Calls `madvise` on page-aligned addresses. If the kernel cannot follow the advice, the pages stay unchanged.
 pub fn advise(addresses: Range<usize>, advice: PageAdvice) {
-    /// `libc` has it for glibc only.
+    /// `libc` defines this constant for glibc only.
     const MADV_COLLAPSE: c_int = 25;
     let advice = match advice {
         PageAdvice::Small => libc::MADV_NOHUGEPAGE,
         PageAdvice::Huge => libc::MADV_HUGEPAGE,
         PageAdvice::Collapse => MADV_COLLAPSE,
     };
-    // SAFETY: none of these changes the content or the protection of any memory.
+    // SAFETY: none of these advice values changes the content or the protection of any memory.
     unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), advice) };
 }
 
-/// How many bytes at these page-aligned addresses are in physical memory. `flags` is scratch space.
+/// Returns how many bytes of these page-aligned addresses are resident. `flags` is scratch space.
 pub fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Result<usize> {
     flags.resize(addresses.len().div_ceil(page_bytes()), 0);
     // SAFETY: the kernel writes one byte per page, for which `flags` has room, and does not touch the addresses.
@@ -137,16 +139,16 @@ pub fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Re
     Ok(flags.iter().filter(|flags| **flags & 1 != 0).count() * page_bytes())
 }
 
-/// While it exists, page faults of this process get no transparent huge page. Finding and clearing one can take 10 ms, on a virtual machine or with
-/// fragmented memory. There must be only one at a time.
+/// A guard that disables transparent huge pages for the page faults of this process. Finding and clearing a huge page
+/// can take 10 ms on a virtual machine or with fragmented memory. Only one guard may exist at a time.
 pub struct SmallPages(());
 
 impl SmallPages {
-    /// `None` if huge pages are off already, or a sandbox forbids the change.
+    /// Returns `None` if huge pages are already off, or a sandbox forbids the change.
     pub fn begin() -> Option<SmallPages> {
         // SAFETY: this option takes no pointer.
-        let are_huge = unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) } == 0;
-        if are_huge && disable_huge_pages(true) { Some(SmallPages(())) } else { None }
+        let is_thp_enabled = unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) } == 0;
+        if is_thp_enabled && disable_huge_pages(true) { Some(SmallPages(())) } else { None }
     }
 }
 
@@ -156,12 +158,12 @@ impl Drop for SmallPages {
     }
 }
 
-/// An argument of `prctl` that an option does not have.
+/// The value for `prctl` arguments that an option does not use.
 const UNUSED: libc::c_ulong = 0;
 
-/// Whether the kernel has allowed it.
+/// Disables or re-enables transparent huge pages for the process. Returns whether the call succeeded.
 fn disable_huge_pages(is_disabled: bool) -> bool {
-    // SAFETY: this option takes no pointer, and changes the content of no memory.
+    // SAFETY: this option takes no pointer and does not modify memory.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, libc::c_ulong::from(is_disabled), UNUSED, UNUSED, UNUSED) == 0 }
 }
 
@@ -171,9 +173,11 @@ pub enum Forked {
     Child,
 }
 
+/// Forks the process.
+///
 /// # Safety
 ///
-/// The child has only the calling thread: no other thread may hold a lock, or be changing memory, that the child uses.
+/// The child has only the calling thread. No other thread may hold a lock, or be modifying memory, that the child uses.
 pub unsafe fn fork() -> io::Result<Forked> {
     // SAFETY: guaranteed by the caller.
     checked(unsafe { libc::fork() }).map(|pid| if pid == 0 { Forked::Child } else { Forked::Parent })
@@ -208,19 +212,19 @@ pub fn redirect_standard_streams(file: &File) -> io::Result<()> {
 
 // Signals
 
-/// Has no effect on SIGKILL and SIGSTOP.
+/// Ignores `signal`. Has no effect on SIGKILL and SIGSTOP.
 pub fn ignore_signal(signal: c_int) {
     // SAFETY: installs no handler.
     unsafe { libc::signal(signal, libc::SIG_IGN) };
 }
 
-/// The exit code is the signal's number. Does not outlast an exec.
+/// Makes the process exit on `signal`, with the signal's number as its exit code. An exec resets this.
 pub fn exit_on_signal(signal: c_int) {
     // SAFETY: `_exit` is async-signal-safe and takes one int, as a handler does.
     unsafe { libc::signal(signal, libc::_exit as *const () as libc::sighandler_t) };
 }
 
-/// The child process blocks no signal, and has the default action for these.
+/// Makes the child process unblock all signals and restore the default action for `signals`.
 pub fn reset_signals_in_child<'a>(command: &'a mut Command, signals: &'static [libc::c_int]) -> &'a mut Command {
     // SAFETY: between fork and exec only async-signal-safe functions are called, on a live local.
     unsafe {
@@ -248,7 +252,7 @@ pub fn stop_process() {
 pub struct SignalFd(OwnedFd);
 
 impl SignalFd {
-    /// Blocks `signals` in this thread and in those it starts, so that they arrive only here.
+    /// Blocks `signals` in this thread and the threads it starts, so that they are delivered only to this descriptor.
     pub fn new(signals: &[c_int]) -> io::Result<SignalFd> {
         // SAFETY: the set is a live local, filled before use; the descriptor is checked and then owned.
         unsafe {
@@ -284,7 +288,7 @@ impl SignalFd {
 
 // The terminal
 
-/// Columns and lines of standard output, if that is a terminal that knows them.
+/// Returns the columns and lines of standard output, if it is a terminal that reports its size.
 pub fn terminal_size() -> Option<(usize, usize)> {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: this request fills a `winsize`, here a live local.
@@ -292,7 +296,7 @@ pub fn terminal_size() -> Option<(usize, usize)> {
     (size.ws_col > 0 && size.ws_row > 0).then_some((size.ws_col.into(), size.ws_row.into()))
 }
 
-/// While this lives, standard input delivers each key at once, without echo and without turning any into a signal.
+/// A guard that puts standard input in raw mode: each key is delivered immediately, without echo or signals.
 pub struct RawTerminal(libc::termios);
 
 impl RawTerminal {
@@ -318,35 +322,36 @@ impl Drop for RawTerminal {
 
 // Text
 
-/// `number` as `%.*g` prints it. The buffer suffices for a precision of up to 24.
+/// Formats `number` like `%.*g`. The buffer is large enough for a precision of up to 24.
 pub fn format_general(buffer: &mut [u8; 32], number: f64, precision: c_int) -> &[u8] {
     // SAFETY: the arguments match the format, and the size is that of the buffer.
     let len = unsafe { libc::snprintf(buffer.as_mut_ptr().cast(), buffer.len(), c"%.*g".as_ptr(), precision, number) };
     &buffer[..len as usize]
 }
 
-/// The number at the start of `text`, which must end with a zero byte, and its length: zero if there is none.
+/// Parses the number at the start of `text`, which must be NUL-terminated. Returns the number and its length in bytes,
+/// which is zero if there is no number.
 pub fn strtod(text: &[u8]) -> (f64, usize) {
     assert_eq!(text.last(), Some(&0));
     let mut end = ptr::null_mut();
-    // SAFETY: the text is terminated.
+    // SAFETY: the text is NUL-terminated.
     let number = unsafe { libc::strtod(text.as_ptr().cast(), &mut end) };
     (number, end.addr() - text.as_ptr().addr())
 }
 
-/// The offset of the first `needle` in `text`.
+/// Returns the offset of the first `needle` in `text`.
 pub fn memmem(text: &[u8], needle: &[u8]) -> Option<usize> {
-    // SAFETY: pointers and lengths are those of live slices.
+    // SAFETY: the pointers and lengths come from live slices.
     let place = unsafe { libc::memmem(text.as_ptr().cast(), text.len(), needle.as_ptr().cast(), needle.len()) };
     (!place.is_null()).then(|| place.addr() - text.as_ptr().addr())
 }
 
 // Descriptors and files
 
-/// One `poll` that does not wait: for each descriptor, whether any of `events` is pending. If the call fails, none is.
+/// Polls without blocking. Returns whether any of `events` is pending for each descriptor; all false if the call fails.
 pub fn poll_now(fds: &[RawFd], events: c_short) -> Vec<bool> {
     let mut entries: Vec<libc::pollfd> = fds.iter().map(|&fd| libc::pollfd { fd, events, revents: 0 }).collect();
-    // SAFETY: pointer and length are those of a live vector.
+    // SAFETY: the pointer and length come from a live vector.
     unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, 0) };
     entries.iter().map(|entry| entry.revents & events != 0).collect()
 }
@@ -368,13 +373,13 @@ impl MappedFile {
     pub fn new(file: &File) -> io::Result<MappedFile> {
         let metadata = file.metadata()?;
         if !metadata.is_file() {
-            return Err(io::Error::other("this is no file"));
+            return Err(io::Error::other("not a regular file"));
         }
         let len = usize::try_from(metadata.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
         if len == 0 {
             return Ok(MappedFile { start: ptr::dangling(), len, _bytes: PhantomData });
         }
-        // SAFETY: a new mapping of a file that is open, at a place that the kernel chooses.
+        // SAFETY: this creates a new mapping of an open file, at an address that the kernel chooses.
         let start = unsafe { libc::mmap(ptr::null_mut(), len, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0) };
         if start == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
@@ -383,8 +388,9 @@ impl MappedFile {
     }
 
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: so many bytes are mapped as long as `self` lives. A node may append to the file meanwhile, which changes none of them. Who overwrites the file may
-        // make this process say nonsense, who cuts it may end this process by a signal; neither can make it write anything.
+        // SAFETY: `len` bytes stay mapped while `self` lives. A node may append to the file concurrently, which does
+        // not change them. Overwriting the file may make this process report garbage, and truncating it may kill this
+        // process with a signal. Neither can make it write anything.
         unsafe { slice::from_raw_parts(self.start, self.len) }
     }
 }
@@ -392,7 +398,7 @@ impl MappedFile {
 impl Drop for MappedFile {
     fn drop(&mut self) {
         if self.len > 0 {
-            // SAFETY: mapped by `new`, and borrowed by nobody any more.
+            // SAFETY: `new` created the mapping, and no borrow of it remains.
             unsafe { libc::munmap(self.start.cast_mut().cast(), self.len) };
         }
     }
