@@ -3,13 +3,15 @@
 //! A value of [`ATTACH_MIN_BYTES`](super::ATTACH_MIN_BYTES) or more is sent from where it is stored, without a copy
 //! ([`bulk_shared`](super::Writer::bulk_shared)).
 //!
-//! Any client may ask for a reply larger than memory: `SRANDMEMBER s -9223372036854775807`. [`Draws`] is a generator for such a reply. It moves like any
-//! attachment (between cores, through the reply queue, into the reply of EXEC), and the socket asks it for each piece when the previous one has been sent.
+//! Any client can request a reply larger than memory: `SRANDMEMBER s -9223372036854775807`. [`RandomDraws`] is a
+//! generator for such a reply. It moves like any attachment: between shards, through the reply queue, or into the reply
+//! of EXEC. The socket requests each piece after sending the previous one.
 //!
 //! Invariants
-//! - a generator's memory is independent of the reply's length: its pool, and one piece of at most [`PIECE_BYTES`]
-//! - it produces exactly as many elements as its header announces
-//! - a clone of a generator that has not started produces the same bytes
+//! - A generator's memory does not depend on the reply's length. It holds its pool and one piece of at most
+//!   [`PIECE_BYTES`].
+//! - A generator produces exactly as many elements as its header announces.
+//! - A clone of a generator that has not started produces the same bytes.
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;
@@ -19,12 +21,13 @@ use bytes::Bytes;
 use super::writer::{Out, Proto, Writer};
 use crate::types::dice::Dice;
 
-/// Bytes of a generated part that are made at a time: enough to keep a fast reader busy, and some tenth of a millisecond's work.
+/// Bytes generated at a time: enough to keep a fast reader busy, and roughly a tenth of a millisecond of work.
 pub const PIECE_BYTES: usize = 64 * 1024;
-/// A pool that has reached this size takes nothing more. Some 40,000 short members.
+/// The size at which a pool is full: about 40,000 short members.
 pub const POOL_BYTES: usize = 1024 * 1024;
 
-/// Something attached to a reply. As bytes it is what is at hand: all of a shared allocation, the present piece of a generated part.
+/// Data attached to a reply. It dereferences to the available bytes: a whole shared allocation, or the current piece of
+/// a generated part.
 #[derive(Clone)]
 pub enum Attachment {
     Shared(Bytes),
@@ -32,7 +35,7 @@ pub enum Attachment {
 }
 
 impl Attachment {
-    /// Bytes of memory that it holds, however long it is.
+    /// Returns the memory that the attachment holds, which for a generated part is independent of its length.
     pub fn held_bytes(&self) -> usize {
         match self {
             Attachment::Shared(bytes) => bytes.len(),
@@ -40,7 +43,7 @@ impl Attachment {
         }
     }
 
-    /// Whether more follows the bytes at hand.
+    /// Returns whether more pieces follow the current bytes.
     pub fn has_more(&self) -> bool {
         match self {
             Attachment::Shared(_) => false,
@@ -48,7 +51,7 @@ impl Attachment {
         }
     }
 
-    /// Puts the next piece in the place of the present one. Only if there is one.
+    /// Replaces the current piece with the next one. Requires [`Attachment::has_more`].
     pub fn next_piece(&mut self) {
         debug_assert!(self.has_more());
         if let Attachment::Generated(draws) = self {
@@ -74,10 +77,10 @@ impl From<Bytes> for Attachment {
     }
 }
 
-/// Elements as they are sent, to be drawn from.
+/// RESP-encoded elements to draw from.
 pub struct Pool {
     written: Out,
-    /// Where each element ends in `written`.
+    /// The end offset of each element in `written`.
     ends: Vec<usize>,
     proto: Proto,
 }
@@ -87,7 +90,7 @@ impl Pool {
         Pool { written: Out::default(), ends: Vec::new(), proto }
     }
 
-    /// Adds what `write` writes as one element.
+    /// Adds the output of `write` as one element.
     pub fn add(&mut self, write: impl FnOnce(&mut Writer<'_>)) {
         write(&mut Writer::new(&mut self.written, self.proto));
         self.ends.push(self.written.buf.len());
@@ -107,22 +110,25 @@ impl Pool {
     }
 }
 
-/// So many elements of a pool by chance, each of which may come again.
+/// A generator of random elements from a pool, with repetition.
 #[derive(Clone)]
 pub struct Draws {
     pool: Arc<Pool>,
     dice: Dice,
-    /// Elements that have not begun.
+    /// Number of elements not yet started.
     left: u64,
-    /// Of the last one that has, what is in no piece yet.
+    /// The bytes of the current element that are not yet in a piece.
     rest: Range<usize>,
     piece: Vec<u8>,
 }
 
 impl Draws {
-    /// `pool` has one element at least.
+    /// Creates a generator of `count` elements. `pool` must not be empty.
     pub fn new(pool: Pool, count: u64, dice: Dice) -> Draws {
-        assert!(!pool.ends.is_empty() && pool.written.attached.is_empty(), "a pool holds elements, and all of them");
+        assert!(
+            !pool.ends.is_empty() && pool.written.attached.is_empty(),
+            "a pool must be non-empty and have no attachments"
+        );
         Draws { pool: Arc::new(pool), dice, left: count, rest: 0..0, piece: Vec::new() }
     }
 
@@ -153,7 +159,7 @@ mod tests {
         Draws::new(pool, count, Dice::new(7))
     }
 
-    /// All of a part, and its longest piece.
+    /// Returns all bytes of an attachment, and the length of its longest piece.
     fn whole(part: &mut Attachment) -> (Vec<u8>, usize) {
         let (mut bytes, mut longest) = (part.to_vec(), part.len());
         while part.has_more() {

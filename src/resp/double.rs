@@ -1,13 +1,14 @@
-//! Floating point numbers as text, in the form of Redis 7.2: as few digits as tell the value apart, and an exponent where that is shorter.
+//! Formats floating point numbers as Redis 7.2 does: with the fewest digits that identify the value, and an exponent
+//! where that is shorter.
 //!
-//! Source of the form: Redis 7.2, `d2string` in `util.c` and what it calls in `fpconv_dtoa.c`.
+//! The format follows `d2string` in `util.c` of Redis 7.2, and the functions it calls in `fpconv_dtoa.c`.
 
 use std::fmt::{self, Write};
 use std::ops::Deref;
 
 use crate::types::numbers::whole;
 
-/// The longest is a sign, `0.`, six zeros and 17 digits.
+/// The longest text is a sign, `0.`, six zeros and 17 digits.
 const MAX_BYTES: usize = 32;
 
 /// A number as text, without an allocation.
@@ -18,8 +19,8 @@ pub struct DoubleText {
 }
 
 impl DoubleText {
-    /// The text of `value`; `inf`, `-inf` and `nan` in Redis's spelling. A whole number is written in full up to 2^62, or if not
-    /// more than seven zeros follow its digits.
+    /// Formats `value`, with Redis's spelling of `inf`, `-inf` and `nan`. An integer is written in full up to 2^62, or
+    /// if at most seven zeros follow its digits.
     pub fn of(value: f64) -> Self {
         let mut text = Self { bytes: [0; MAX_BYTES], len: 0 };
         text.format(value).unwrap_or_else(|_| panic!("{value:e} needs more than {MAX_BYTES} bytes"));
@@ -75,7 +76,7 @@ impl Deref for DoubleText {
     type Target = str;
 
     fn deref(&self) -> &str {
-        // Made of whole `str`s; never fails.
+        // The bytes come from whole `str`s, so this never fails.
         std::str::from_utf8(&self.bytes[..self.len as usize]).unwrap_or_default()
     }
 }

@@ -1,9 +1,11 @@
-//! The Redis serialisation protocol, versions 2 and 3: requests in, replies out.
+//! The Redis serialisation protocol (RESP), versions 2 and 3: request parsing and reply writing.
 //!
-//! Guarantees: a request is parsed in place and survives any fragmentation; no input makes the parser panic or hold more
-//! than the configured limits; replies are byte for byte Redis's.
+//! Invariants
+//! - A request is parsed in place, however it is fragmented.
+//! - No input makes the parser panic or hold more than the configured limits.
+//! - Replies match Redis byte for byte.
 //!
-//! Knows nothing of commands, connections or sockets.
+//! Knows nothing about commands, connections or sockets.
 
 mod args;
 mod attachment;

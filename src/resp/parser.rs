@@ -1,13 +1,14 @@
-//! Requests in: a resumable parser for multibulk and inline commands, over the bytes where they were received.
+//! The request parser: a resumable parser for multibulk and inline commands that works in the receive buffer.
 //!
 //! Invariants
-//! - the arguments are spans into the input, which is presented from the command's first byte each time; what was parsed
-//!   once is not parsed again, however the bytes are cut
-//! - memory grows with the bytes that have arrived, never with a length that was merely announced
-//! - the payload of a large bulk string that has not arrived whole is never part of the input: it goes to a [`LargeBulk`]
+//! - The arguments are spans into the input, which the caller passes from the command's first byte on every call. No
+//!   byte is parsed twice, however the input is split.
+//! - Memory grows with the bytes that have arrived, never with a length that was merely announced.
+//! - The payload of a large bulk string that has not fully arrived is never part of the input. It goes to a
+//!   [`LargeBulk`].
 //!
-//! What is accepted, and each error, is as in Redis 7: a line ends at its `\r` whatever byte follows, and the two bytes behind a
-//! bulk string are not looked at. (Redis stops looking for a line's end at a NUL byte; this parser does not.)
+//! The accepted input and the errors match Redis 7: a line ends at its `\r` whatever byte follows, and the two bytes
+//! after a bulk string are not checked. Unlike Redis, this parser does not stop searching for a line end at a NUL byte.
 
 mod large;
 #[cfg(test)]
@@ -22,47 +23,48 @@ use crate::types::numbers::parse_i64;
 use crate::types::quote::split_quoted_into;
 pub use large::{FIRST_STEP_BYTES, LargeBulk, TRUSTED_BYTES};
 
-/// Redis's `PROTO_INLINE_MAX_SIZE`: the bound of an inline command and of the line that announces a length.
+/// Redis's `PROTO_INLINE_MAX_SIZE`: the maximum size of an inline command and of a length line.
 pub const MAX_INLINE_BYTES_DEFAULT: usize = 64 * 1024;
 
-/// The most arguments Redis 7 lets a request announce.
+/// The maximum argument count that Redis 7 accepts.
 pub const MAX_MULTIBULK: i64 = i32::MAX as i64;
 
-/// The longest argument, whatever `proto-max-bulk-len` allows: entries, elements and spans have 32 bits for a length, which has to leave room for
-/// what stands before the bytes. No string grows beyond it, either.
+/// The hard limit for an argument or a string value, regardless of `proto-max-bulk-len`. Entries, elements and spans
+/// store lengths in 32 bits, which must also cover the header before the bytes.
 pub const MAX_BULK_BYTES: u64 = u32::MAX as u64 - 1024;
 
-/// The most arguments a client may announce before it has authenticated.
+/// The maximum argument count that an unauthenticated client may announce.
 pub const UNAUTHENTICATED_MAX_MULTIBULK: i64 = 10;
 
-/// The longest bulk string a client may announce before it has authenticated.
+/// The maximum bulk string length that an unauthenticated client may announce.
 pub const UNAUTHENTICATED_MAX_BULK_BYTES: u64 = 16 * 1024;
 
-/// A bulk string of this many bytes or more is received into an allocation of its own.
+/// A bulk string of this many bytes or more is received into its own allocation.
 pub const LARGE_MIN_BYTES: usize = ATTACH_MIN_BYTES;
 
-/// Bytes that spans can address. Large payloads lie elsewhere, so it takes a quarter of a million arguments to get there.
+/// The input size that spans can address. Large payloads are stored separately, so reaching it takes a quarter of a
+/// million arguments.
 const MAX_INPUT_BYTES: usize = u32::MAX as usize - 1;
 
-/// What [`Parser::reset`] keeps of the capacity that an unusually long command left behind.
+/// The capacity that [`Parser::reset`] retains after an unusually long command.
 const KEEP_SPANS: usize = 1024;
 const KEEP_SCRATCH_BYTES: usize = MAX_INLINE_BYTES_DEFAULT;
 
-/// What a request may announce.
+/// The size limits for a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// `proto-max-bulk-len`.
     pub max_bulk_bytes: u64,
-    /// The longest inline command, and the longest line that announces a length.
+    /// The maximum size of an inline command and of a length line.
     pub max_inline_bytes: usize,
-    /// The most arguments; Redis 7 has [`MAX_MULTIBULK`].
+    /// The maximum argument count. Redis 7 uses [`MAX_MULTIBULK`].
     pub max_multibulk: i64,
-    /// Whether the client has authenticated, or need not; if not, the stricter bounds hold too.
+    /// Whether the client is authenticated or needs no authentication. If not, the stricter limits also apply.
     pub authenticated: bool,
 }
 
 impl Default for Limits {
-    /// Redis's defaults for a client that may issue commands.
+    /// Returns Redis's defaults for an authenticated client.
     fn default() -> Limits {
         Limits {
             max_bulk_bytes: 512 * 1024 * 1024,
@@ -73,12 +75,12 @@ impl Default for Limits {
     }
 }
 
-/// The client does not speak the protocol; after the error reply the connection is closed.
+/// A protocol violation by the client. The connection is closed after the error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     InvalidMultibulkLength,
     InvalidBulkLength,
-    /// Something else than `$` where an argument begins.
+    /// An argument starts with this byte instead of `$`.
     ExpectedDollar(u8),
     TooBigInline,
     TooBigMultibulkCount,
@@ -91,7 +93,7 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// The text behind `ERR `. Line breaks in it are for the reply writer to replace.
+    /// Returns the text after `ERR `. The reply writer replaces any line breaks in it.
     pub fn message(&self) -> Cow<'static, [u8]> {
         let text = match self {
             ProtocolError::InvalidMultibulkLength => "Protocol error: invalid multibulk length",
@@ -119,33 +121,34 @@ impl std::fmt::Display for ProtocolError {
 
 impl std::error::Error for ProtocolError {}
 
-/// What [`Parser::parse`] found.
+/// The result of [`Parser::parse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed {
-    /// A whole command in `input[..consumed]`; [`Parser::args`] has its arguments until the next `parse` or `reset`.
+    /// A complete command in `input[..consumed]`. [`Parser::args`] returns its arguments until the next `parse` or
+    /// `reset`.
     Command { consumed: usize },
     /// An empty line, `*0` or `*-1`: nothing to execute.
     Nothing { consumed: usize },
-    /// Not whole yet: present the same bytes again with more behind them.
+    /// The command is incomplete. Call again with the same bytes followed by more.
     Incomplete,
-    /// A large bulk string: keep `input[..header]`, give what follows to [`Parser::large`] until it is full, then go on
-    /// with the kept bytes and, directly behind them, what came after the payload.
+    /// A large bulk string has started. Keep `input[..header]` and pass the following bytes to [`Parser::large`] until
+    /// it is full. Then call again with the kept bytes, directly followed by the bytes after the payload.
     Large { header: usize },
 }
 
-/// Where in a command the parser stands.
+/// The parser's position within a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
-    /// At its first byte, or in the line that begins there.
+    /// At the command's first byte, or within its first line.
     #[default]
     Start,
-    /// In the line `$<length>` of an argument.
+    /// Within the `$<length>` line of an argument.
     Length,
-    /// In a payload of that many bytes, which begins at `pos`.
+    /// Within a payload of this many bytes, which starts at `pos`.
     Payload(usize),
-    /// In a payload that goes to `large`; the input goes on at `pos` with what follows the payload.
+    /// Within a payload that goes to `large`. The input resumes at `pos` with the bytes after the payload.
     Large,
-    /// Behind it: the next byte is another command's.
+    /// After the command. The next byte belongs to another command.
     Done,
 }
 
@@ -155,21 +158,22 @@ pub struct Parser {
     stage: Stage,
     /// `input[..pos]` is parsed.
     pos: usize,
-    /// Bytes from `pos` on that hold no line end.
+    /// Number of bytes after `pos` that are known to contain no line end.
     searched: usize,
-    /// Arguments still to come.
+    /// Number of arguments not yet parsed.
     remaining: usize,
     spans: Vec<Span>,
     bigs: Vec<Bytes>,
     large: Option<LargeBulk>,
     /// The words of an inline command, unquoted.
     scratch: Vec<u8>,
-    /// Whether the spans lie in `scratch`.
+    /// Whether the spans point into `scratch`.
     in_scratch: bool,
 }
 
 impl Parser {
-    /// Goes on reading the command that begins at `input[0]`. After an error only [`Self::reset`] makes the parser usable.
+    /// Continues parsing the command that starts at `input[0]`. After an error, call [`Self::reset`] before reusing the
+    /// parser.
     #[inline]
     pub fn parse(&mut self, input: &[u8], limits: &Limits) -> Result<Parsed, ProtocolError> {
         match self.stage {
@@ -184,7 +188,7 @@ impl Parser {
         }
     }
 
-    /// The arguments of the command that `parse` has just found in `input`.
+    /// Returns the arguments of the command that `parse` just found in `input`.
     pub fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         debug_assert_eq!(self.stage, Stage::Done);
         if self.in_scratch {
@@ -196,7 +200,7 @@ impl Parser {
         }
     }
 
-    /// Ready for another command; keeps the capacity that ordinary commands need.
+    /// Prepares for the next command. Keeps the capacity that ordinary commands need.
     pub fn reset(&mut self) {
         self.stage = Stage::Start;
         self.pos = 0;
@@ -213,24 +217,24 @@ impl Parser {
         }
     }
 
-    /// Whether nothing of a command has been read yet.
+    /// Returns true if no part of a command has been read yet.
     pub fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Done) || (matches!(self.stage, Stage::Start) && self.pos == 0 && self.searched == 0)
     }
 
-    /// While a large bulk string is being received: where its bytes go.
+    /// Returns the destination buffer while a large bulk string is being received.
     pub fn large(&mut self) -> Option<&mut LargeBulk> {
         self.large.as_mut()
     }
 
-    /// Bytes of the current command that are held outside of the input.
+    /// Returns the bytes of the current command that are held outside the input.
     pub fn held_bytes(&self) -> usize {
         let whole: usize = self.bigs.iter().map(Bytes::len).sum();
         whole + self.large.as_ref().map_or(0, LargeBulk::reserved_bytes) + self.scratch.len()
     }
 
-    /// What `client-query-buffer-limit` counts of `input` and of the large bulk string that is being received. As in Redis, arguments that
-    /// are whole do not count, however many there are.
+    /// Returns the bytes that count against `client-query-buffer-limit`: the unparsed part of `input`, plus the large
+    /// bulk string being received. As in Redis, complete arguments do not count, however many there are.
     pub fn unread_bytes(&self, input: &[u8]) -> usize {
         input.len().saturating_sub(self.pos) + self.large.as_ref().map_or(0, LargeBulk::reserved_bytes)
     }
@@ -263,7 +267,7 @@ impl Parser {
     fn parse_arguments(&mut self, input: &[u8], limits: &Limits) -> Result<Parsed, ProtocolError> {
         debug_assert!(
             self.remaining > 0 && self.pos <= input.len(),
-            "the input was not presented again from its start"
+            "the input must be passed again from the start of the command"
         );
         if input.len() > MAX_INPUT_BYTES {
             return Err(ProtocolError::TooBigCommand);
@@ -289,7 +293,7 @@ impl Parser {
         Ok(Parsed::Command { consumed: self.pos })
     }
 
-    /// The fast path: takes arguments as long as each is small, announced in the plainest form, and here in full.
+    /// The fast path: consumes arguments while each is small, has a canonical length line, and has fully arrived.
     #[inline]
     fn parse_whole_arguments(&mut self, input: &[u8], limits: &Limits) {
         let max_len = limits.max_bulk_bytes.min(UNAUTHENTICATED_MAX_BULK_BYTES) as usize;
@@ -311,7 +315,7 @@ impl Parser {
         let Some(end) = self.find_cr(input, limits, ProtocolError::TooBigBulkCount)? else {
             return Ok(Some(Parsed::Incomplete));
         };
-        // The line may be empty: then its `\r` is what stands in place of the `$`.
+        // If the line is empty, its `\r` is reported in place of the `$`.
         if input[self.pos] != b'$' {
             return Err(ProtocolError::ExpectedDollar(input[self.pos]));
         }
@@ -389,8 +393,8 @@ impl Parser {
         self.stage = stage;
     }
 
-    /// The `\r` that ends the line at `pos`, once the byte behind it is here too. Fails with `too_big` when the line goes on
-    /// for longer than a length is written.
+    /// Returns the offset of the `\r` that ends the line at `pos`, once the byte after it has also arrived. Fails with
+    /// `too_big` if the line exceeds the limit for a length line.
     fn find_cr(
         &mut self,
         input: &[u8],
@@ -412,8 +416,8 @@ impl Parser {
     }
 }
 
-/// Reads `<marker><one to seven digits>\r` and the byte after it; the number and where the next byte is. `None` stands for
-/// anything else, which is then looked at with more care.
+/// Parses `<marker><one to seven digits>\r` and the byte after it. Returns the number and the next offset. Returns
+/// `None` for any other input, which then takes the slow path.
 #[inline(always)]
 fn short_length(input: &[u8], pos: usize, marker: u8) -> Option<(usize, usize)> {
     const MAX_DIGITS: usize = 7;

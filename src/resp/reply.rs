@@ -1,8 +1,8 @@
-//! Replies as a client reads them, in version 2 of the protocol: for links to other nodes.
+//! A client-side RESP2 reply parser, for links to other nodes.
 //!
-//! A reply is parsed when all of it is there. Its length, the number of its parts and their nesting are bounded.
+//! A reply is parsed once it has fully arrived. Its length, number of elements and nesting depth are bounded.
 
-/// The longest reply that is waited for. The texts of INFO have some kilobytes.
+/// The maximum size of a reply. INFO replies take a few kilobytes.
 pub const MAX_REPLY_BYTES: usize = 1 << 20;
 const MAX_PARTS: usize = 4096;
 const MAX_DEPTH: usize = 4;
@@ -18,7 +18,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The text of a string, simple or not.
+    /// Returns the text of a simple or bulk string.
     pub fn text(&self) -> Option<&str> {
         match self {
             Reply::Simple(text) => Some(text),
@@ -28,11 +28,11 @@ impl Reply {
     }
 }
 
-/// These bytes are no reply.
+/// The input is not a valid reply, or exceeds a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoReply;
 
-/// The first reply of `input` and its length; `None` while some of it is missing.
+/// Returns the first reply in `input` and its length, or `None` if it is incomplete.
 pub fn parse(input: &[u8]) -> Result<Option<(Reply, usize)>, NoReply> {
     let mut rest = input;
     let reply = read(&mut rest, MAX_DEPTH)?;
@@ -55,8 +55,8 @@ fn read(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, NoReply> {
             Err(_) => Ok(Some(Reply::Null)),
             Ok(len) if len > MAX_REPLY_BYTES => Err(NoReply),
             Ok(len) => {
-                let Some((bytes, behind)) = rest.split_at_checked(len + 2) else { return Ok(None) };
-                *rest = behind;
+                let Some((bytes, after)) = rest.split_at_checked(len + 2) else { return Ok(None) };
+                *rest = after;
                 Ok(Some(Reply::Bulk(bytes[..len].to_vec())))
             }
         },
@@ -76,7 +76,7 @@ fn read(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, NoReply> {
     }
 }
 
-/// Takes a line off, without its end.
+/// Consumes one line and returns it without its terminator.
 fn line<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let end = rest.windows(2).position(|two| two == b"\r\n")?;
     let line = &rest[..end];

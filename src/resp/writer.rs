@@ -1,9 +1,9 @@
-//! Replies: RESP2 or RESP3 bytes, with large values attached instead of copied.
+//! The reply writer: produces RESP2 or RESP3 bytes, with large values attached instead of copied.
 //!
-//! [`Out`] is a run of bytes into which [`Attachment`]s are spliced at given offsets; a send gathers both. [`Writer`]
-//! writes values into it in the protocol the client speaks, so a command handler never asks which one that is.
+//! [`Out`] is a byte buffer with [`Attachment`]s spliced in at given offsets; a send gathers both. [`Writer`] writes
+//! values into it in the client's protocol, so a command handler does not need to know the version.
 //!
-//! Source of the formats: the RESP2 and RESP3 specifications; the RESP2 forms of RESP3 types are those of Redis.
+//! The formats follow the RESP2 and RESP3 specifications. The RESP2 forms of RESP3 types match Redis.
 
 use std::ops::Range;
 
@@ -25,25 +25,25 @@ pub enum Proto {
     Resp3,
 }
 
-/// A place between two replies in an [`Out`]. An offset into its bytes alone would not say whether an attachment there belongs to the reply
-/// before or behind it.
+/// A position between two replies in an [`Out`]. A byte offset alone would not show whether an attachment at that
+/// offset belongs to the earlier or the later reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// Bytes of `buf` before it.
+    /// Number of bytes of `buf` before this position.
     pub bytes: usize,
-    /// Attachments before it.
+    /// Number of attachments before this position.
     pub attached: usize,
 }
 
-/// Reply bytes that wait to be sent.
+/// An output buffer: reply bytes waiting to be sent.
 #[derive(Default)]
 pub struct Out {
     pub buf: Vec<u8>,
-    /// What is to be sent in between: each before the byte of `buf` at its offset; offsets ascend.
+    /// The attachments, in ascending order of offset. Each is sent before the byte of `buf` at its offset.
     pub attached: Vec<(usize, Attachment)>,
-    /// Bytes that the attachments hold. Counted as they come and go, for who writes asks after each reply.
+    /// Total bytes held by the attachments. Maintained incrementally, because the length is checked after each reply.
     attached_bytes: usize,
-    /// The part of its memory that tells of evicted keys; known once it is being sent.
+    /// The part of this memory that holds notifications of evicted keys. It is set once sending starts.
     pub uncounted: Uncounted,
 }
 
@@ -58,12 +58,13 @@ impl Out {
         self.buf.is_empty() && self.attached.is_empty()
     }
 
-    /// Bytes held until they are sent, attached ones included. Of a part that is made while it is sent this is the memory that it needs.
+    /// Returns the bytes held until they are sent, including attachments. A generated part counts with the memory it
+    /// holds.
     pub fn len(&self) -> usize {
         self.buf.len() + self.attached_bytes
     }
 
-    /// Sends `part` behind what is there.
+    /// Attaches `part` after the current content.
     pub fn attach(&mut self, part: impl Into<Attachment>) {
         self.attach_at(self.buf.len(), part.into());
     }
@@ -77,7 +78,7 @@ impl Out {
         self.attached_bytes -= self.attached.drain(range).map(|(_, part)| part.held_bytes()).sum::<usize>();
     }
 
-    /// The parts in which it lies in memory. Only for output without generated parts.
+    /// Returns the contiguous pieces of the output, in order. The output must not contain generated parts.
     pub fn pieces(&self) -> Vec<&[u8]> {
         let (mut pieces, mut from): (Vec<&[u8]>, usize) = (Vec::with_capacity(2 * self.attached.len() + 1), 0);
         for (offset, part) in &self.attached {
@@ -89,7 +90,7 @@ impl Out {
         pieces
     }
 
-    /// These bytes, with what is attached at offsets into them, which ascend.
+    /// Creates output from `buf` and attachments at ascending offsets.
     #[cfg(test)]
     pub fn with(buf: &[u8], attached: impl IntoIterator<Item = (usize, Attachment)>) -> Out {
         let mut out = Out::from(buf.to_vec());
@@ -97,7 +98,7 @@ impl Out {
         out
     }
 
-    /// All that is sent, generated parts to their end.
+    /// Returns all bytes that would be sent, running generated parts to completion.
     #[cfg(test)]
     pub fn to_vec(&self) -> Vec<u8> {
         let (mut bytes, mut from) = (Vec::new(), 0);
@@ -120,13 +121,13 @@ impl Out {
         if self.attached.is_empty() { self.buf.clear() } else { self.truncate(Mark::default()) }
     }
 
-    /// Where the next reply will begin.
+    /// Returns the position at which the next reply will begin.
     #[inline]
     pub fn end(&self) -> Mark {
         Mark { bytes: self.buf.len(), attached: self.attached.len() }
     }
 
-    /// Drops everything behind `mark`.
+    /// Drops everything after `mark`.
     pub fn truncate(&mut self, mark: Mark) {
         self.buf.truncate(mark.bytes);
         self.detach(mark.attached..self.attached.len());
@@ -144,7 +145,7 @@ impl Out {
         self.append_range(other, Mark::default()..other.end());
     }
 
-    /// Appends what lies between two marks of `other`.
+    /// Appends the content between two marks of `other`.
     #[inline]
     pub fn append_range(&mut self, other: &Out, range: Range<Mark>) {
         let Range { start, end } = range;
@@ -155,7 +156,7 @@ impl Out {
         self.buf.extend_from_slice(&other.buf[start.bytes..end.bytes]);
     }
 
-    /// The same, and `other` lets go of what is attached there. Its marks stay valid.
+    /// Like [`Out::append_range`], but moves the attachments out of `other`. The marks of `other` stay valid.
     pub fn take_range(&mut self, other: &mut Out, range: Range<Mark>) {
         let Range { start, end } = range;
         let base = self.buf.len();
@@ -168,10 +169,10 @@ impl Out {
     }
 }
 
-/// Appends a line of a type's sign and a number, as most values begin.
+/// Appends a header line: a type byte and a number.
 #[inline]
 fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
-    // Most numbers are small: pieces of a fixed size need no call to be copied.
+    // Most numbers are small, and a fixed-size copy needs no `memcpy` call.
     match n {
         0..=9 => out.extend_from_slice(&[kind, b'0' + n as u8, b'\r', b'\n']),
         10..=99 => out.extend_from_slice(&[kind, b'0' + (n / 10) as u8, b'0' + (n % 10) as u8, b'\r', b'\n']),
@@ -183,7 +184,7 @@ fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
     }
 }
 
-/// Appends a command of so many words in the form in which clients send it.
+/// Appends a command of `count` words as a multibulk request.
 pub fn write_command<'a>(out: &mut Vec<u8>, count: usize, words: impl Iterator<Item = &'a [u8]>) {
     write_header(out, b'*', count as i64);
     for word in words {
@@ -197,26 +198,27 @@ pub fn write_command<'a>(out: &mut Vec<u8>, count: usize, words: impl Iterator<I
 pub struct Writer<'a> {
     out: &'a mut Out,
     proto: Proto,
-    /// From so many bytes in `out` on, strings are left out.
-    most_bytes: usize,
+    /// Strings are omitted once `out` exceeds this size.
+    max_bytes: usize,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Out, proto: Proto) -> Writer<'a> {
-        Writer { out, proto, most_bytes: usize::MAX }
+        Writer { out, proto, max_bytes: usize::MAX }
     }
 
-    /// Stops writing strings once `out` has more than `most_bytes`. What is written then is no whole reply, and must not be sent. `MGET k k k ...`
-    /// asks with a few bytes for kilobytes each: without this a command could take any amount of memory before anybody looks at it.
-    pub fn up_to(self, most_bytes: usize) -> Writer<'a> {
-        Writer { most_bytes, ..self }
+    /// Limits the reply: strings are omitted once `out` exceeds `max_bytes`. The reply is then incomplete and must not
+    /// be sent. Without this limit, a command such as `MGET k k k ...` could use unbounded memory before its reply is
+    /// checked, because a few bytes of request can ask for kilobytes each.
+    pub fn up_to(self, max_bytes: usize) -> Writer<'a> {
+        Writer { max_bytes, ..self }
     }
 
-    /// Bytes that may be written before [`Self::up_to`] leaves strings out; `None` from then on. Whoever writes until something is so long has to
-    /// look at this, as it never will be.
+    /// Returns the bytes left before the limit of [`Self::with_limit`], or `None` once it is exceeded. A loop that
+    /// writes until the output reaches some size must check this, because the output stops growing.
     #[inline]
     pub fn room(&self) -> Option<usize> {
-        self.most_bytes.checked_sub(self.out.len())
+        self.max_bytes.checked_sub(self.out.len())
     }
 
     pub fn proto(&self) -> Proto {
@@ -232,7 +234,7 @@ impl<'a> Writer<'a> {
         write_header(&mut self.out.buf, kind, n);
     }
 
-    /// `+OK` and its like.
+    /// Writes a simple string, such as `+OK`.
     pub fn simple(&mut self, text: &str) {
         self.out.buf.push(b'+');
         self.out.buf.extend_from_slice(text.as_bytes());
@@ -244,7 +246,8 @@ impl<'a> Writer<'a> {
         self.out.buf.extend_from_slice(b"+OK\r\n");
     }
 
-    /// An error line; `text` starts with its code (`ERR ...`). Line breaks in it become spaces, as they would end the reply.
+    /// Writes an error. `text` starts with its code (`ERR ...`). Line breaks become spaces, as they would end the
+    /// reply.
     pub fn error(&mut self, text: impl AsRef<[u8]>) {
         self.out.buf.push(b'-');
         self.out.buf.extend(text.as_ref().iter().map(|b| if matches!(b, b'\r' | b'\n') { b' ' } else { *b }));
@@ -275,7 +278,7 @@ impl<'a> Writer<'a> {
         self.bulk(digits.format(n).as_bytes());
     }
 
-    /// A bulk string that is sent from `bytes` itself when it is large.
+    /// Writes a bulk string. A large one is attached instead of copied.
     pub fn bulk_shared(&mut self, bytes: &Bytes) {
         if bytes.len() < ATTACH_MIN_BYTES {
             return self.bulk(bytes);
@@ -288,14 +291,14 @@ impl<'a> Writer<'a> {
         self.out.buf.extend_from_slice(b"\r\n");
     }
 
-    /// The absent value: `$-1` or `_`.
+    /// Writes a null: `$-1` or `_`.
     #[inline]
     pub fn null(&mut self) {
         let text: &[u8] = if self.resp3() { b"_\r\n" } else { b"$-1\r\n" };
         self.out.buf.extend_from_slice(text);
     }
 
-    /// The absent array: `*-1` or `_`.
+    /// Writes a null array: `*-1` or `_`.
     pub fn null_array(&mut self) {
         let text: &[u8] = if self.resp3() { b"_\r\n" } else { b"*-1\r\n" };
         self.out.buf.extend_from_slice(text);
@@ -305,7 +308,7 @@ impl<'a> Writer<'a> {
         self.header(b'*', len as i64);
     }
 
-    /// A map of `pairs` keys and values; in RESP2 an array of twice as many.
+    /// Writes the header of a map with `pairs` entries. In RESP2 it is an array of twice that length.
     pub fn map(&mut self, pairs: usize) {
         if self.resp3() { self.header(b'%', pairs as i64) } else { self.header(b'*', 2 * pairs as i64) }
     }
@@ -314,7 +317,7 @@ impl<'a> Writer<'a> {
         self.header(if self.resp3() { b'~' } else { b'*' }, len as i64);
     }
 
-    /// A set whose length is known only when `fill` has written its members, and returns it.
+    /// Writes a set of unknown length. `fill` writes the members and returns their number.
     pub fn set_counted(&mut self, fill: impl FnOnce(&mut Writer<'_>) -> usize) {
         let (start, first) = (self.out.buf.len(), self.out.attached.len());
         let len = fill(self);
@@ -325,14 +328,14 @@ impl<'a> Writer<'a> {
         self.out.attached[first..].iter_mut().for_each(|(offset, _)| *offset += header);
     }
 
-    /// An out-of-band message; in RESP2 an array.
+    /// Writes the header of an out-of-band push message. In RESP2 it is an array.
     pub fn push(&mut self, len: usize) {
         self.header(if self.resp3() { b'>' } else { b'*' }, len as i64);
     }
 
-    /// A floating point number: RESP3 double, or a bulk string of the same text.
+    /// Writes a floating point number: a RESP3 double, or in RESP2 a bulk string of the same text.
     pub fn double(&mut self, value: f64) {
-        // Most are whole numbers, which need no text of their own.
+        // Most values are integers, which need no float formatting.
         if let Some(whole) = whole(value).filter(|whole| *whole != 0 || value.is_sign_positive()) {
             return if self.resp3() { self.header(b',', whole) } else { self.bulk_int(whole) };
         }
@@ -346,7 +349,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// A boolean: `#t`/`#f`, or 1/0.
+    /// Writes a boolean: `#t`/`#f`, or 1/0 in RESP2.
     pub fn bool(&mut self, value: bool) {
         if self.resp3() {
             self.out.buf.extend_from_slice(if value { b"#t\r\n" } else { b"#f\r\n" });
@@ -355,7 +358,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Text for people (INFO and its like): a verbatim string, in RESP2 a bulk string.
+    /// Writes human-readable text, such as INFO: a verbatim string, or in RESP2 a bulk string.
     pub fn verbatim(&mut self, text: &str) {
         if self.resp3() {
             self.header(b'=', text.len() as i64 + 4);
@@ -367,17 +370,17 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Where the elements of an array begin whose length is not known yet: see [`Self::array_from`].
+    /// Returns the current offset, as the start of an array whose length is not yet known. See [`Self::array_from`].
     pub fn mark(&mut self) -> usize {
         self.out.buf.len()
     }
 
-    /// What was written since `mark`, and consists of `len` values, becomes an array.
+    /// Wraps the `len` values written since `mark` in an array.
     pub fn array_from(&mut self, mark: usize, len: usize) {
         self.insert_header(mark, b'*', len as i64);
     }
 
-    /// The same for a map of `pairs` keys and values; in RESP2 an array of twice as many.
+    /// Wraps the `pairs` key-value pairs written since `mark` in a map. In RESP2 it is an array of twice that length.
     pub fn map_from(&mut self, mark: usize, pairs: usize) {
         if self.resp3() {
             self.insert_header(mark, b'%', pairs as i64);
@@ -391,21 +394,21 @@ impl<'a> Writer<'a> {
         self.header(kind, n);
         let bytes = self.out.buf.len() - end;
         self.out.buf[mark..].rotate_right(bytes);
-        let behind = self.out.attached.iter_mut().rev().take_while(|(offset, _)| *offset >= mark);
-        behind.for_each(|(offset, _)| *offset += bytes);
+        let following = self.out.attached.iter_mut().rev().take_while(|(offset, _)| *offset >= mark);
+        following.for_each(|(offset, _)| *offset += bytes);
     }
 
-    /// Elements that are drawn while they are sent; an array's header stands before them.
+    /// Attaches elements that are generated while they are sent. The array header must already be written.
     pub fn draws(&mut self, draws: Draws) {
         self.out.attach(Attachment::Generated(Box::new(draws)));
     }
 
-    /// Bytes that are RESP already.
+    /// Appends bytes that are already RESP.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.buf.extend_from_slice(bytes);
     }
 
-    /// Where the reply bytes go, for what has to splice whole replies.
+    /// Returns the output buffer, for callers that splice whole replies.
     pub fn out(&mut self) -> &mut Out {
         self.out
     }

@@ -1,15 +1,15 @@
-//! The payload of one large bulk string on its way into the allocation it will live in.
+//! Receives the payload of one large bulk string directly into its final allocation.
 //!
 //! Invariants
-//! - never holds more bytes than were announced
-//! - until [`TRUSTED_BYTES`] have arrived, reserves at most [`FIRST_STEP_BYTES`] or twice what has arrived
+//! - The buffer never holds more bytes than were announced.
+//! - Until [`TRUSTED_BYTES`] have arrived, it reserves at most [`FIRST_STEP_BYTES`] or twice the bytes received.
 //!
-//! The trade-off: reserving the whole length on its announcement would never copy, but would let a client that sends twenty
-//! bytes have 512 MB counted against `maxmemory`. Growing by doubling to the end would move hundreds of megabytes inside one
-//! tick wherever the allocator cannot extend a block in place. So the buffer doubles while it is small, which moves
-//! at most `TRUSTED_BYTES` twice over in all, and takes the rest in one step once the client has shown that it means it.
+//! Reserving the whole length up front would avoid all copies, but a client could then send twenty bytes and have 512
+//! MB counted against `maxmemory`. Doubling all the way would move hundreds of megabytes in one tick whenever the
+//! allocator cannot extend a block in place. So the buffer doubles while it is small, which moves at most twice
+//! `TRUSTED_BYTES` in total. Once the client has really sent that much, the rest is reserved in one step.
 
-/// What is reserved when a large bulk string is announced.
+/// The initial reservation for a large bulk string.
 pub const FIRST_STEP_BYTES: usize = 1024 * 1024;
 
 /// After this many bytes have arrived, the whole announced length is reserved.
@@ -18,7 +18,7 @@ pub const TRUSTED_BYTES: usize = 32 * 1024 * 1024;
 /// A large bulk string that is being received.
 pub struct LargeBulk {
     buf: Vec<u8>,
-    /// Bytes of `buf`, which may be lent out.
+    /// The length of `buf`, tracked separately because `buf` may be lent out.
     received: usize,
     announced: usize,
 }
@@ -28,7 +28,7 @@ impl LargeBulk {
         LargeBulk { buf: Vec::new(), received: 0, announced }
     }
 
-    /// How many bytes are still to come.
+    /// Returns the number of bytes not yet received.
     pub fn missing(&self) -> usize {
         self.announced - self.received
     }
@@ -41,12 +41,12 @@ impl LargeBulk {
         self.missing() == 0
     }
 
-    /// Bytes reserved so far.
+    /// Returns the bytes reserved so far.
     pub fn reserved_bytes(&self) -> usize {
         self.buf.capacity()
     }
 
-    /// Copies in what belongs to the payload, returns how many bytes of `bytes` that were.
+    /// Copies the start of `bytes` into the payload, up to its announced length. Returns the number of bytes copied.
     pub fn fill(&mut self, bytes: &[u8]) -> usize {
         let taken = bytes.len().min(self.missing());
         let mut rest = &bytes[..taken];
@@ -60,13 +60,13 @@ impl LargeBulk {
         taken
     }
 
-    /// Lends out the allocation, with room behind what it holds, so that bytes can be received straight into it.
+    /// Lends out the buffer, with spare capacity, so that bytes can be received directly into it.
     pub fn lend(&mut self) -> Vec<u8> {
         self.grow_if_full();
         std::mem::take(&mut self.buf)
     }
 
-    /// Takes the allocation back with what was received, at most [`Self::missing`] bytes more than before.
+    /// Takes the buffer back. It may have grown by at most [`Self::missing`] bytes.
     pub fn put_back(&mut self, buf: Vec<u8>) {
         assert!(buf.len() >= self.received && buf.len() <= self.announced, "more received than was announced");
         self.received = buf.len();
@@ -79,7 +79,7 @@ impl LargeBulk {
             return;
         }
         let missing = self.missing();
-        // Where even the whole rest cannot be had, what does arrive may still fit.
+        // If the whole remainder cannot be allocated, keep doubling: the bytes that actually arrive may still fit.
         if len >= TRUSTED_BYTES && self.buf.try_reserve_exact(missing).is_ok() {
             return;
         }

@@ -1,3 +1,5 @@
+//! Tests of the request parser, including property tests and a fuzzer.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -14,7 +16,7 @@ fn encode(args: &[Vec<u8>]) -> Vec<u8> {
     out
 }
 
-/// A connection: holds what the parser wants to see again, feeds large payloads to it, collects the commands.
+/// A simulated connection: buffers unparsed input, feeds large payloads to the parser and collects the commands.
 struct Feeder {
     parser: Parser,
     limits: Limits,
@@ -24,7 +26,7 @@ struct Feeder {
     peak_input_bytes: usize,
 }
 
-/// All of the command, unless it is inline or has left large values elsewhere.
+/// Returns the whole command, unless it is inline or has separately allocated arguments.
 fn frame_expected<'a>(command: &'a [u8], args: &Args<'_>) -> Option<&'a [u8]> {
     let whole = command.starts_with(b"*") && (0..args.len()).all(|i| args.separate(i).is_none());
     whole.then_some(command)
@@ -87,7 +89,7 @@ fn parse_all(bytes: &[u8], limits: Limits) -> Result<Vec<Words>, ProtocolError> 
     Ok(feeder.commands)
 }
 
-/// The error that `bytes` cause, whole and byte by byte.
+/// Returns the error that `bytes` cause, and checks that it is the same when they arrive one at a time.
 fn error_of(bytes: &[u8], limits: Limits) -> String {
     let whole = Feeder::new(limits).feed(bytes).expect_err("accepted");
     let mut feeder = Feeder::new(limits);
@@ -121,7 +123,7 @@ fn arguments_are_spans_of_the_input() {
 
 #[test]
 fn line_ends_are_as_lax_as_in_redis() {
-    // The byte behind a line's `\r` and the two behind a payload are skipped unseen.
+    // The byte after a line's `\r` and the two bytes after a payload are skipped unchecked.
     assert_eq!(parse_all(b"*1\rx$1\ryaZZ", Limits::default()).unwrap(), [words(&["a"])]);
 }
 
@@ -272,7 +274,7 @@ proptest! {
     }
 }
 
-/// A small generator of our own, so that a run is named by its seed alone.
+/// A small local generator, so that the seed alone determines a run.
 struct Random(u64);
 
 impl Random {
