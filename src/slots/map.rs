@@ -1,4 +1,4 @@
-//! Which core has which slot.
+//! The slot map: which shard owns each slot.
 
 use std::fmt;
 use std::ops::Range;
@@ -6,34 +6,37 @@ use std::sync::Arc;
 
 use super::{SLOT_BITS, SLOTS, SlotSet, slot_of};
 
-/// Slots that share an entry to begin the search with.
+/// Log2 of the number of slots that share one entry of the lookup table.
 const GROUP_BITS: u32 = 7;
 const GROUPS: usize = 1 << (SLOT_BITS - GROUP_BITS);
 
-/// Everything that sends a command, a key or a message to the core that has it asks this, and nothing else.
+/// The assignment of slots to shards. It is the only source for routing a command, key or message to its shard.
 ///
-/// Each core has one range of slots, which may be empty, behind those of the cores before it. A few slots may be *pinned* to a core, whichever range they
-/// lie in: a hot one that has a core to itself, or one that is too large to move.
+/// Each shard owns one range of slots, possibly empty, that follows the ranges of the preceding shards. A few slots may
+/// be *pinned* to a shard regardless of their range: a hot slot that has a shard to itself, or a slot that is too large
+/// to move.
 ///
-/// A map never changes: another takes its place (`shard::slot_moves`). Every core makes its own, so that none shares a cache line with another.
+/// A map is immutable and is replaced as a whole (`shard::slot_moves`). Each shard has its own copy, so that shards
+/// share no cache lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotMap {
-    cores: usize,
+    shards: usize,
     layout: Arc<Layout>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Layout {
-    /// Where the range of each core ends.
+    /// The exclusive end of each shard's range.
     ends: Vec<u16>,
-    /// Slots with their cores, in ascending order.
+    /// The pinned slots and their shards, in ascending order.
     pins: Vec<(u16, usize)>,
-    /// What follows from both: the end and the core of each longest run of slots with one owner, and for each group the run of its first slot.
+    /// Derived from `ends` and `pins`: the end and shard of each maximal run of slots with one owner. `first_runs`
+    /// holds the run of each group's first slot.
     runs: Vec<(u16, u16)>,
     first_runs: [u16; GROUPS],
 }
 
-/// Slots that have another core in the next map.
+/// A range of slots that moves to another shard in the next map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotHandover {
     pub slots: Range<u16>,
@@ -41,18 +44,18 @@ pub struct SlotHandover {
 }
 
 impl SlotMap {
-    /// All cores have as many slots, one behind the other.
-    pub fn even(cores: usize) -> SlotMap {
-        SlotMap::even_over(cores, cores)
+    /// Returns a map that splits the slots evenly into consecutive ranges.
+    pub fn even(shards: usize) -> SlotMap {
+        SlotMap::even_over(shards, shards)
     }
 
-    /// The same for the first `active` cores; the others have none.
-    pub fn even_over(active: usize, cores: usize) -> SlotMap {
-        let ends = (1..=cores).map(|core| (core.min(active) << SLOT_BITS).div_ceil(active) as u16);
+    /// Returns a map that splits the slots evenly over the first `active` shards. The other shards get none.
+    pub fn even_over(active: usize, shards: usize) -> SlotMap {
+        let ends = (1..=shards).map(|shard| (shard.min(active) << SLOT_BITS).div_ceil(active) as u16);
         SlotMap::new(ends.collect(), Vec::new())
     }
 
-    /// The cores have so many slots each. `None` if that is not all there are.
+    /// Returns a map with the given number of slots per shard, or `None` if the counts do not add up to [`SLOTS`].
     pub fn with_counts(counts: &[u16]) -> Option<SlotMap> {
         let mut end = 0u16;
         let ends: Option<Vec<u16>> =
@@ -60,16 +63,16 @@ impl SlotMap {
         ends.filter(|ends| ends.last() == Some(&SLOTS)).map(|ends| SlotMap::new(ends, Vec::new()))
     }
 
-    /// The same map with these slots pinned to these cores, too. Of several for one slot, the first counts.
+    /// Returns this map with additional (slot, shard) pins. If a slot has several pins, the first new one applies.
     pub fn pinning(&self, pins: impl IntoIterator<Item = (u16, usize)>) -> SlotMap {
         let mut pins: Vec<_> = pins.into_iter().chain(self.layout.pins.iter().copied()).collect();
-        assert!(pins.iter().all(|(slot, core)| *slot < SLOTS && *core < self.cores));
+        assert!(pins.iter().all(|(slot, shard)| *slot < SLOTS && *shard < self.shards));
         pins.sort_by_key(|(slot, _)| *slot);
         pins.dedup_by_key(|(slot, _)| *slot);
         SlotMap::new(self.layout.ends.clone(), pins)
     }
 
-    /// `ends` rise, up to [`SLOTS`].
+    /// Builds a map. `ends` must be ascending and end at [`SLOTS`].
     fn new(ends: Vec<u16>, pins: Vec<(u16, usize)>) -> SlotMap {
         let owner = |slot: u16| match pins.binary_search_by_key(&slot, |(slot, _)| *slot) {
             Ok(at) => pins[at].1,
@@ -83,37 +86,37 @@ impl SlotMap {
         let first_runs = std::array::from_fn(|group| cuts.partition_point(|end| *end <= (group as u16) << GROUP_BITS));
         let runs = cuts.into_iter().map(|end| (end, owner(end - 1) as u16)).collect();
         let layout = Layout { ends, pins, runs, first_runs: first_runs.map(|run| run as u16) };
-        SlotMap { cores: layout.ends.len(), layout: Arc::new(layout) }
+        SlotMap { shards: layout.ends.len(), layout: Arc::new(layout) }
     }
 
-    /// The same with memory of its own, for another core.
+    /// Returns a deep copy, for use by another shard.
     pub fn copy(&self) -> SlotMap {
-        SlotMap { cores: self.cores, layout: Arc::new(Layout::clone(&self.layout)) }
+        SlotMap { shards: self.shards, layout: Arc::new(Layout::clone(&self.layout)) }
     }
 
-    /// The same for so many cores, of which the additional ones have no slots.
-    pub fn with_cores(&self, cores: usize) -> SlotMap {
-        let ends = self.layout.ends.iter().copied().chain((self.cores..cores).map(|_| SLOTS));
+    /// Returns this map extended to `shards` shards. The additional shards have no slots.
+    pub fn with_cores(&self, shards: usize) -> SlotMap {
+        let ends = self.layout.ends.iter().copied().chain((self.shards..shards).map(|_| SLOTS));
         SlotMap::new(ends.collect(), self.layout.pins.clone())
     }
 
     pub fn cores(&self) -> usize {
-        self.cores
+        self.shards
     }
 
-    /// The number of cores up to the last one that has a slot.
+    /// Returns the number of shards up to and including the last one that owns a slot.
     pub fn cores_in_use(&self) -> usize {
-        self.runs().map(|(_, core)| core + 1).max().unwrap_or(0)
+        self.runs().map(|(_, shard)| shard + 1).max().unwrap_or(0)
     }
 
-    /// The core of a slot, and the first slot behind it that has another one, or [`SLOTS`].
+    /// Returns the shard that owns `slot`, and the next slot with a different owner, or [`SLOTS`].
     #[inline]
     pub fn run_from(&self, slot: u16) -> (usize, u16) {
         let mut at = usize::from(self.layout.first_runs[usize::from(slot >> GROUP_BITS)]);
         loop {
-            let (end, core) = self.layout.runs[at];
+            let (end, shard) = self.layout.runs[at];
             if slot < end {
-                return (core.into(), end);
+                return (shard.into(), end);
             }
             at += 1;
         }
@@ -126,44 +129,44 @@ impl SlotMap {
 
     #[inline]
     pub fn core_of_key(&self, key: &[u8]) -> usize {
-        // Spares the slot.
-        if self.cores == 1 { 0 } else { self.core_of(slot_of(key)) }
+        // With one shard, skip hashing the key.
+        if self.shards == 1 { 0 } else { self.core_of(slot_of(key)) }
     }
 
     #[inline]
-    pub fn has_all(&self, core: usize) -> bool {
-        self.run_from(0) == (core, SLOTS)
+    pub fn has_all(&self, shard: usize) -> bool {
+        self.run_from(0) == (shard, SLOTS)
     }
 
-    /// The longest runs of slots with one owner, in ascending order.
+    /// Returns the maximal runs of slots with one owner, in ascending order.
     pub fn runs(&self) -> impl Iterator<Item = (Range<u16>, usize)> {
         let mut start = 0;
-        self.layout.runs.iter().map(move |&(end, core)| (std::mem::replace(&mut start, end)..end, core.into()))
+        self.layout.runs.iter().map(move |&(end, shard)| (std::mem::replace(&mut start, end)..end, shard.into()))
     }
 
-    /// Those for which [`SlotMap::core_of`] names this core.
-    pub fn slots_of(&self, core: usize) -> SlotSet {
-        self.runs().filter(|(_, owner)| *owner == core).flat_map(|(slots, _)| slots).collect()
+    /// Returns the slots for which [`SlotMap::shard_of`] returns this shard.
+    pub fn slots_of(&self, shard: usize) -> SlotSet {
+        self.runs().filter(|(_, owner)| *owner == shard).flat_map(|(slots, _)| slots).collect()
     }
 
-    /// The core's range, regardless of pinned slots.
-    pub fn range_of(&self, core: usize) -> Range<u16> {
+    /// Returns the shard's range, ignoring pinned slots.
+    pub fn range_of(&self, shard: usize) -> Range<u16> {
         let ends = &self.layout.ends;
-        core.checked_sub(1).map_or(0, |before| ends[before])..ends[core]
+        shard.checked_sub(1).map_or(0, |before| ends[before])..ends[shard]
     }
 
-    /// Whether the slot's core has only pinned ones.
+    /// Returns whether the shard that owns `slot` has only pinned slots.
     pub fn isolates(&self, slot: u16) -> bool {
         self.range_of(self.core_of(slot)).is_empty()
     }
 
-    /// What `core` has to give away for the next map.
-    pub fn handovers(&self, core: usize, next: &SlotMap) -> Vec<SlotHandover> {
+    /// Returns the slots that `shard` must hand over to reach the map `next`.
+    pub fn handovers(&self, shard: usize, next: &SlotMap) -> Vec<SlotHandover> {
         let mut handovers = Vec::new();
-        for (mut rest, _) in self.runs().filter(|(_, owner)| *owner == core) {
+        for (mut rest, _) in self.runs().filter(|(_, owner)| *owner == shard) {
             while !rest.is_empty() {
                 let (to, end) = next.run_from(rest.start);
-                if to != core {
+                if to != shard {
                     handovers.push(SlotHandover { slots: rest.start..end.min(rest.end), to });
                 }
                 rest.start = end;
@@ -172,34 +175,37 @@ impl SlotMap {
         handovers
     }
 
-    /// The next map on the way to another one: one pinned slot has changed its core, or no border is more than `most` slots from its place here.
+    /// Returns the next intermediate map towards `target`. Each step either moves one pinned slot, or moves every range
+    /// boundary by at most `max_step` slots.
     ///
-    /// Slots are pinned before the borders move and let go afterwards, so that one with the same core in both maps never leaves it.
-    pub fn towards(&self, target: &SlotMap, most: u16) -> SlotMap {
+    /// Slots are pinned before the boundaries move and unpinned afterwards, so a slot with the same shard in both maps
+    /// never moves.
+    pub fn towards(&self, target: &SlotMap, max_step: u16) -> SlotMap {
         let (Layout { ends, pins, .. }, goal) = (&*self.layout, &*target.layout);
-        let is_there = |&(slot, core): &(u16, usize)| self.core_of(slot) == core;
+        let is_there = |&(slot, shard): &(u16, usize)| self.core_of(slot) == shard;
         let pinned = self.pinning(goal.pins.iter().copied().filter(is_there));
         if let Some(pin) = goal.pins.iter().find(|pin| !is_there(pin)) {
             return pinned.pinning([*pin]);
         }
         if *ends != goal.ends {
-            let near = |(from, to): (&u16, &u16)| (*to).clamp(from.saturating_sub(most), from.saturating_add(most));
+            let near =
+                |(from, to): (&u16, &u16)| (*to).clamp(from.saturating_sub(max_step), from.saturating_add(max_step));
             return SlotMap::new(ends.iter().zip(&goal.ends).map(near).collect(), pinned.layout.pins.clone());
         }
-        let leaving = pins.iter().filter(|(slot, core)| target.core_of(*slot) != *core);
+        let leaving = pins.iter().filter(|(slot, shard)| target.core_of(*slot) != *shard);
         target.pinning(leaving.skip(1).copied())
     }
 }
 
-/// Like `0-99=0,100=1,101-16383=0`.
+/// Formats the map like `0-99=0,100=1,101-16383=0`.
 impl fmt::Display for SlotMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (Range { start, end }, core) in self.runs() {
+        for (Range { start, end }, shard) in self.runs() {
             write!(f, "{}{start}", if start == 0 { "" } else { "," })?;
             if end - start > 1 {
                 write!(f, "-{}", end - 1)?;
             }
-            write!(f, "={core}")?;
+            write!(f, "={shard}")?;
         }
         Ok(())
     }
@@ -212,11 +218,11 @@ mod tests {
 
     fn check(map: &SlotMap) {
         let mut next = 0;
-        for core in 0..map.cores() {
-            let range = map.range_of(core);
+        for shard in 0..map.cores() {
+            let range = map.range_of(shard);
             assert_eq!(range.start, next);
             for slot in range.clone() {
-                assert_eq!(map.core_of(slot), core);
+                assert_eq!(map.core_of(slot), shard);
             }
             next = range.end;
         }
@@ -225,14 +231,12 @@ mod tests {
 
     #[test]
     fn every_slot_has_one_core() {
-        for cores in (1..=130).chain([1000, 16384]) {
-            let map = SlotMap::even(cores);
+        for shards in (1..=130).chain([1000, 16384]) {
+            let map = SlotMap::even(shards);
             check(&map);
-            assert!(
-                (0..cores)
-                    .all(|core| (SLOTS as usize / cores..=SLOTS as usize / cores + 1)
-                        .contains(&map.range_of(core).len()))
-            );
+            assert!((0..shards).all(|shard| {
+                (SLOTS as usize / shards..=SLOTS as usize / shards + 1).contains(&map.range_of(shard).len())
+            }));
         }
         assert_eq!(SlotMap::with_counts(&[100, 16284]).map(|map| map.core_of(100)), Some(1));
         assert!(
@@ -263,18 +267,18 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn maps_change_step_by_step(from in any_map(), target in any_map(), most in 1000..SLOTS) {
+        fn maps_change_step_by_step(from in any_map(), target in any_map(), max_step in 1000..SLOTS) {
             let stays = |slot: &u16| from.core_of(*slot) == target.core_of(*slot);
             let pinned = from.layout.pins.iter().chain(&target.layout.pins);
             let staying: Vec<u16> = pinned.map(|(slot, _)| *slot).filter(stays).collect();
             let mut at = from.clone();
-            for _ in 0..=SLOTS / most + 6 {
-                let next = at.towards(&target, most);
-                for core in 0..6 {
-                    let handed = at.handovers(core, &next).into_iter().flat_map(|SlotHandover { slots, to }| slots.map(move |slot| (slot, to)));
-                    let own = at.slots_of(core);
-                    let leaving: Vec<_> = own.iter().map(|slot| (slot, next.core_of(slot))).filter(|(_, to)| *to != core).collect();
-                    prop_assert!(leaving.len() <= 2 * usize::from(most));
+            for _ in 0..=SLOTS / max_step + 6 {
+                let next = at.towards(&target, max_step);
+                for shard in 0..6 {
+                    let handed = at.handovers(shard, &next).into_iter().flat_map(|SlotHandover { slots, to }| slots.map(move |slot| (slot, to)));
+                    let own = at.slots_of(shard);
+                    let leaving: Vec<_> = own.iter().map(|slot| (slot, next.core_of(slot))).filter(|(_, to)| *to != shard).collect();
+                    prop_assert!(leaving.len() <= 2 * usize::from(max_step));
                     prop_assert_eq!(handed.collect::<Vec<_>>(), leaving);
                 }
                 prop_assert!(staying.iter().all(|slot| next.core_of(*slot) == from.core_of(*slot)));

@@ -1,7 +1,8 @@
-//! Which of the 16384 hash slots a key belongs to, and which core has a slot: the one answer to where a key lives.
+//! Hash slots: maps a key to one of the 16384 slots, and a slot to its shard. This is the only source for a key's
+//! location.
 //!
-//! The slot is CRC16 (XMODEM) of the key's hash tag, or of the whole key when it has none, as the Redis Cluster
-//! specification has it: the tag is what stands between the first `{` and the first `}` after it, unless that is empty.
+//! As in the Redis Cluster specification, the slot is the CRC16 (XMODEM) of the key's hash tag, or of the whole key if
+//! it has none. The tag is the text between the first `{` and the next `}`, unless that text is empty.
 
 mod map;
 mod set;
@@ -16,7 +17,8 @@ pub const SLOT_BITS: u32 = 14;
 
 const POLYNOMIAL: u16 = 0x1021;
 
-/// `TABLES[k][b]`: the CRC of byte `b` with `k` zero bytes behind it, so that eight bytes take one step of eight independent look-ups.
+/// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes, so that eight bytes take one step of eight
+/// independent lookups.
 static TABLES: [[u16; 256]; 8] = tables();
 
 const fn tables() -> [[u16; 256]; 8] {
@@ -45,7 +47,7 @@ const fn tables() -> [[u16; 256]; 8] {
     tables
 }
 
-/// CRC16/XMODEM.
+/// Computes CRC16/XMODEM.
 pub fn crc16(bytes: &[u8]) -> u16 {
     let t = &TABLES;
     let mut crc = 0u16;
@@ -74,30 +76,31 @@ pub fn crc16(bytes: &[u8]) -> u16 {
     crc
 }
 
-/// The hash slot of a key.
+/// Returns the hash slot of a key.
 #[inline]
 pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hashed_part(key)) & (SLOTS - 1)
 }
 
-/// The slot of all keys that match a glob pattern, if that is certain: it has no special character, or a whole hash tag before the first.
+/// Returns the slot of all keys that match a glob pattern, if there is only one. That holds if the pattern has no
+/// special character, or a complete hash tag before the first one.
 pub fn slot_of_pattern(pattern: &[u8]) -> Option<u16> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     (literal.len() == pattern.len() || hashed_part(literal).len() < literal.len()).then(|| slot_of(literal))
 }
 
-/// The hash tag, or the whole key.
+/// Returns the hash tag, or the whole key if it has none.
 #[inline]
 fn hashed_part(key: &[u8]) -> &[u8] {
     let Some(open) = find_brace(key) else { return key };
-    let behind = &key[open + 1..];
-    match behind.iter().position(|&byte| byte == b'}') {
+    let after_brace = &key[open + 1..];
+    match after_brace.iter().position(|&byte| byte == b'}') {
         None | Some(0) => key,
-        Some(length) => &behind[..length],
+        Some(length) => &after_brace[..length],
     }
 }
 
-/// The first `{`, eight bytes at a time: this runs over every key of every command.
+/// Finds the first `{`. Checks eight bytes at a time, because this runs on every key of every command.
 #[inline]
 fn find_brace(key: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);

@@ -7,7 +7,7 @@ use super::SLOTS;
 
 const WORDS: usize = SLOTS as usize / 64;
 
-/// Every slot passed to it is below [`SLOTS`].
+/// A bitmap of slots. Every slot passed to its methods must be below [`SLOTS`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet(Box<[u64; WORDS]>);
 
@@ -39,14 +39,14 @@ impl SlotSet {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// From the first slot to the last, with the gaps between them.
+    /// Returns the range from the first slot to the last, including any gaps.
     pub fn span(&self) -> Range<u16> {
         let used = || (0..SLOTS).step_by(64).zip(self.0.iter()).filter(|(_, word)| **word != 0);
         let start = used().next().map_or(0, |(first, word)| first + word.trailing_zeros() as u16);
         start..used().next_back().map_or(0, |(first, word)| first + 64 - word.leading_zeros() as u16)
     }
 
-    /// The first slot from this one on that is not in the set, or [`SLOTS`].
+    /// Returns the first slot at or after `slot` that is not in the set, or [`SLOTS`].
     pub fn end_of_run(&self, slot: u16) -> u16 {
         let mut end = slot;
         while end < SLOTS && self.contains(end) {
@@ -67,13 +67,13 @@ impl SlotSet {
         SlotSet(Box::new(std::array::from_fn(|at| self.0[at] & !other.0[at])))
     }
 
-    /// In ascending order.
+    /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> {
         let used = (0..SLOTS).step_by(64).zip(self.0.iter()).filter(|(_, word)| **word != 0);
         used.flat_map(|(first, _)| first..first + 64).filter(|slot| self.contains(*slot))
     }
 
-    /// The longest runs of consecutive slots, in ascending order.
+    /// Returns the maximal runs of consecutive slots, in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u16>> {
         let mut slots = self.iter().peekable();
         std::iter::from_fn(move || {

@@ -1,22 +1,24 @@
-//! Which node of the cluster has which slot: an immutable snapshot that the cluster's state machine makes and all cores route by.
+//! The cluster topology: which node owns each slot. The cluster state machine builds this immutable snapshot, and all
+//! shards route by it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::SLOTS;
 
-/// A position in [`Topology::nodes`].
+/// An index into [`Topology::nodes`].
 pub type NodeIndex = u16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
-    /// The known nodes, this one first.
+    /// The known nodes, with this node first.
     pub nodes: Vec<Endpoint>,
     /// The owner of each slot, or [`Topology::UNASSIGNED`].
     pub owners: Vec<NodeIndex>,
-    /// The node that this one is a replica of.
+    /// This node's primary, if it is a replica.
     pub primary: Option<NodeIndex>,
-    /// Slots that move key by key (CLUSTER SETSLOT), with the other node.
+    /// The slots being migrated key by key (CLUSTER SETSLOT), each with the peer node. `importing` is the reverse
+    /// direction.
     pub migrating: BTreeMap<u16, NodeIndex>,
     pub importing: BTreeMap<u16, NodeIndex>,
     /// `cluster_state:fail`.
@@ -34,7 +36,7 @@ impl Topology {
 }
 
 impl Default for Topology {
-    /// A node that knows no other and has no slots.
+    /// Returns the topology of a node that knows no other node and owns no slots.
     fn default() -> Topology {
         Topology {
             nodes: vec![Endpoint::default()],
@@ -47,7 +49,7 @@ impl Default for Topology {
     }
 }
 
-/// Where a node is reached. An empty text or a port 0 is not announced.
+/// The addresses of a node. An empty string or port 0 means not announced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoint {
     pub id: String,
@@ -56,17 +58,17 @@ pub struct Endpoint {
     pub hostname: String,
     pub port: u16,
     pub tls_port: u16,
-    /// What clients are told in place of the above.
+    /// The `client_` fields override the addresses above in replies to clients.
     pub client_ipv4: String,
     pub client_ipv6: String,
     pub client_port: u16,
     pub client_tls_port: u16,
-    /// Of a Basalt node with `core-endpoints`.
+    /// The per-shard ports of a Basalt node with `core-endpoints` enabled.
     pub cores: Vec<CoreEndpoint>,
     pub cores_use_tls: bool,
 }
 
-/// A core's own port, and the slots that it serves as far as its node has them.
+/// A shard's own port and its slot range. The shard serves only the slots of that range that its node owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoreEndpoint {
     pub port: u16,
