@@ -1,3 +1,5 @@
+//! Command table entries for the bitmap commands.
+
 use super::*;
 use crate::commands::{Ctx, Outcome, bitmap};
 use crate::resp::Args;
@@ -43,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("setbit", 4, bitmap::setbit)
-        .about("2.2.0", CONSTANT, "Sets or clears one bit of a string and returns what it was.")
+        .about("2.2.0", CONSTANT, "Sets or clears one bit of a string and returns its old value.")
         .syntax("key offset value")
         .flags(WRITE_OOM)
         .keys(&[first(RW_ACCESS_UPDATE)]),

@@ -1,3 +1,5 @@
+//! Command table entries for the cluster commands.
+
 use super::*;
 
 const fn cluster(name: &'static str, arity: i16) -> Command {
@@ -33,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
     Command::new("asking", 1, Group::Cluster, Handler::Server(Server::Client))
         .flags(Flags::FAST.or(Flags::BARRIER))
         .acl(Acl::CONNECTION)
-        .about("3.0.0", CONSTANT, "Lets the next command use a hash slot that this node is importing."),
+        .about("3.0.0", CONSTANT, "Allows the next command to use a hash slot that this node is importing."),
     Command::new("cluster", -2, Group::Cluster, Handler::Container)
         .about("3.0.0", BY_SUBCOMMAND, "Commands about hash slots and the nodes that serve them.")
         .subcommands(&[
@@ -57,13 +59,13 @@ pub const COMMANDS: &[Command] = &[
                 .tips(&[RANDOM]),
             cluster("countkeysinslot", 3).about("3.0.0", CONSTANT, "Counts the keys of a hash slot.").syntax("slot"),
             change("delslots", -3)
-                .about("3.0.0", BY_SLOTS, "Forgets who owns some hash slots.")
+                .about("3.0.0", BY_SLOTS, "Marks hash slots as unassigned.")
                 .syntax("slot [slot ...]"),
             change("delslotsrange", -4)
-                .about("7.0.0", BY_SLOTS, "Forgets who owns ranges of hash slots.")
+                .about("7.0.0", BY_SLOTS, "Marks ranges of hash slots as unassigned.")
                 .syntax(SLOT_RANGES),
             change("failover", -2)
-                .about("3.0.0", CONSTANT, "Lets this replica take over from its primary.")
+                .about("3.0.0", CONSTANT, "Starts a manual failover to this replica.")
                 .syntax("[FORCE | TAKEOVER]"),
             Command::new("flushslot", -3, Group::Cluster, Handler::Server(Server::Cluster))
                 .flags(Flags::WRITE.or(Flags::ADMIN).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER))
@@ -147,7 +149,7 @@ pub const COMMANDS: &[Command] = &[
                 .tips(&[RANDOM])
                 .deprecated("7.0.0", "`CLUSTER SHARDS`"),
             migration("syncslots", -3)
-                .about("9.0.0", BY_SLOTS, "What two nodes say to each other during a slot migration.")
+                .about("9.0.0", BY_SLOTS, "An internal command that nodes exchange during a slot migration.")
                 .syntax("step [argument [argument ...]]")
                 .flags(Flags::NO_MULTI),
             help(Group::Cluster, Handler::Server(Server::Cluster), "5.0.0"),
@@ -155,16 +157,16 @@ pub const COMMANDS: &[Command] = &[
     Command::new("clusterscan", -2, Group::Cluster, Handler::Server(Server::ClusterScan))
         .about(
             "9.1.0",
-            "O(1) a call, O(N) for all N keys of the cluster.",
-            "Walks over the keys of all nodes in small steps.",
+            "O(1) per call, O(N) for all N keys of the cluster.",
+            "Iterates incrementally over the keys of all nodes.",
         )
         .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]")
         .flags(READ.or(Flags::BARRIER))
         .acl(Acl::KEYSPACE)
         .keys(&[first(KeyAccess::NOT_KEY)])
         .tips(&[RANDOM, SPECIAL_REQUEST, SPECIAL_RESPONSE]),
-    read_mode("readonly").about("3.0.0", CONSTANT, "Lets this connection read from a replica without a redirection."),
-    read_mode("readwrite").about("3.0.0", CONSTANT, "Ends what READONLY began."),
+    read_mode("readonly").about("3.0.0", CONSTANT, "Allows this connection to read from a replica without a redirect."),
+    read_mode("readwrite").about("3.0.0", CONSTANT, "Disables the READONLY mode of this connection."),
     Command::new("trimslots", -5, Group::Cluster, Handler::Server(Server::TrimSlots))
         .about(
             "8.4.0",

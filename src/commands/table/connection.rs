@@ -1,3 +1,5 @@
+//! Command table entries for the connection commands.
+
 use super::*;
 
 const fn command(name: &'static str, arity: i16, server: Server) -> Command {
@@ -8,7 +10,7 @@ const fn client(name: &'static str, arity: i16) -> Command {
     command(name, arity, Server::Client).flags(UNSCRIPTED.or(Flags::BARRIER))
 }
 
-/// The commands a client may send before it has authenticated.
+/// The flags of the commands that a client may send before it has authenticated.
 const OPENING: Flags = UNSCRIPTED.or(Flags::FAST).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY).or(Flags::BARRIER);
 
 const BY_CLIENTS: &str = "O(N) where N is the number of connections.";
@@ -39,7 +41,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(OPENING)
         .deprecated("7.2.0", "just closing the connection"),
     command("reset", 1, Server::Reset)
-        .about("6.2.0", CONSTANT, "Puts the connection back into the state of a new one.")
+        .about("6.2.0", CONSTANT, "Resets the connection to its initial state.")
         .flags(OPENING),
     command("select", 2, Server::Select)
         .about("1.0.0", CONSTANT, "Changes the database of the connection.")
@@ -49,23 +51,19 @@ pub const COMMANDS: &[Command] = &[
 
 const CLIENT: &[Command] = &[
     client("caching", 3)
-        .about(
-            "6.0.0",
-            CONSTANT,
-            "Makes the next command an exception from how the keys of this connection are tracked.",
-        )
+        .about("6.0.0", CONSTANT, "Overrides whether the keys of the next command are tracked.")
         .syntax("<YES | NO>"),
     client("capa", -3)
-        .about("8.0.0", CONSTANT, "Declares what the client can do: with redirect, a replica sends it to the primary.")
+        .about("8.0.0", CONSTANT, "Declares client capabilities. With redirect, a replica redirects it to the primary.")
         .syntax("capability [capability ...]")
         .flags(Flags::ALLOW_BUSY),
     client("getname", 2).about("2.6.9", CONSTANT, "Returns the name of this connection."),
     client("getredir", 2).about(
         "6.0.0",
         CONSTANT,
-        "Returns the number of the connection that gets the invalidation messages of this one.",
+        "Returns the ID of the client that receives this connection's invalidation messages.",
     ),
-    client("id", 2).about("5.0.0", CONSTANT, "Returns the number of this connection."),
+    client("id", 2).about("5.0.0", CONSTANT, "Returns the ID of this connection."),
     client("info", 2).about("6.2.0", CONSTANT, "Describes this connection.").tips(&[RANDOM]),
     client("kill", -3)
         .about("2.4.0", BY_CLIENTS, "Closes the connections that match an address or all of the filters.")
@@ -99,14 +97,14 @@ const CLIENT: &[Command] = &[
         .about("7.2.0", CONSTANT, "Chooses whether the commands of this connection count as use of their keys.")
         .syntax("<ON | OFF>"),
     client("pause", -3)
-        .about("3.0.0", CONSTANT, "Holds back the commands, or only the writes, of all clients for some milliseconds.")
+        .about("3.0.0", CONSTANT, "Suspends all commands, or only writes, of all clients for a number of milliseconds.")
         .syntax("timeout [WRITE | ALL]")
         .flags(Flags::ADMIN),
     client("reply", 3)
         .about("3.2.0", CONSTANT, "Chooses whether this connection gets replies.")
         .syntax("<ON | OFF | SKIP>"),
     client("setinfo", 4)
-        .about("7.2.0", CONSTANT, "Tells the server which client library this is.")
+        .about("7.2.0", CONSTANT, "Sets the name or version of the client library.")
         .syntax("<LIB-NAME libname | LIB-VER libver>")
         .tips(&[ALL_NODES, ALL_SUCCEEDED]),
     client("setname", 3)
@@ -127,7 +125,7 @@ const CLIENT: &[Command] = &[
         .about(
             "5.0.0",
             "O(log N) where N is the number of connections.",
-            "Ends the wait of a connection in a blocking command.",
+            "Unblocks a connection that is in a blocking command.",
         )
         .syntax("client-id [TIMEOUT | ERROR]")
         .flags(Flags::ADMIN),

@@ -1,3 +1,5 @@
+//! Command table entries for the generic key commands.
+
 use super::*;
 use crate::commands::{BeginSearch, Ctx, FindKeys, Outcome, generic, sort};
 use crate::resp::Args;
@@ -25,7 +27,7 @@ const BY_PATTERN: KeySpec = KeySpec::new(BeginSearch::Unknown, FindKeys::Unknown
     .notes("The keys of `BY` and `GET` depend on the elements that are sorted.");
 const STORED: KeySpec = KeySpec::new(BeginSearch::Unknown, FindKeys::Unknown, OW_UPDATE)
     .found_by(sort::stored)
-    .notes("The key behind `STORE`, which may stand anywhere.");
+    .notes("The key after `STORE`, which may appear anywhere.");
 
 const MIGRATED: &[KeySpec] = &[
     KeySpec::one(3, RW_ACCESS_DELETE).found_by(generic::migrate::single_key),
@@ -60,7 +62,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::range(1, -1, 1, RM_DELETE)])
         .tips(&[MULTI_SHARD, SUM]),
     command("dump", 2, generic::dump)
-        .about("2.6.0", SERIALIZE, "Returns the value of a key in the form that RESTORE takes.")
+        .about("2.6.0", SERIALIZE, "Returns the value of a key in the format that RESTORE accepts.")
         .syntax("key")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
@@ -72,12 +74,12 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::range(1, -1, 1, RO)])
         .tips(&[MULTI_SHARD, SUM]),
     command("expire", -3, generic::expire)
-        .about("1.0.0", CONSTANT, "Lets a key expire after some seconds.")
+        .about("1.0.0", CONSTANT, "Sets the time to live of a key in seconds.")
         .syntax("key seconds [NX | XX | GT | LT]")
         .flags(WRITE_FAST)
         .keys(&[EXPIRE_WHEN]),
     command("expireat", -3, generic::expireat)
-        .about("1.2.0", CONSTANT, "Lets a key expire at a Unix time in seconds.")
+        .about("1.2.0", CONSTANT, "Sets the expiry of a key to a Unix time in seconds.")
         .syntax("key unix-time-seconds [NX | XX | GT | LT]")
         .flags(WRITE_FAST)
         .keys(&[EXPIRE_WHEN]),
@@ -92,13 +94,13 @@ pub const COMMANDS: &[Command] = &[
         .acl(Acl::KEYSPACE.or(Acl::DANGEROUS))
         .tips(&[ALL_SHARDS, RANDOM_ORDER]),
     Command::new("wait", 3, Group::Generic, Handler::Server(Server::Wait))
-        .about("3.0.0", CONSTANT, "Waits until so many replicas have all writes of this connection, or for so long.")
+        .about("3.0.0", CONSTANT, "Waits until enough replicas have this connection's writes, or until a timeout.")
         .syntax("numreplicas timeout")
         .flags(Flags::BLOCKING.or(Flags::BARRIER))
         .acl(Acl::CONNECTION)
         .tips(&[ALL_SHARDS, "response_policy:agg_min"]),
     Command::new("waitaof", 4, Group::Generic, Handler::Server(Server::WaitAof))
-        .about("7.2.0", CONSTANT, "Waits until so many append-only files have all writes of this connection on disk, or for so long.")
+        .about("7.2.0", CONSTANT, "Waits until enough append-only files have this connection's writes on disk, or until a timeout.")
         .syntax("numlocal numreplicas timeout")
         .flags(Flags::BLOCKING.or(Flags::BARRIER))
         .acl(Acl::CONNECTION)
@@ -116,7 +118,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(RW_ACCESS_UPDATE)]),
     Command::new("object", -2, Group::Generic, Handler::Container)
-        .about("2.2.3", BY_SUBCOMMAND, "Commands that tell how a value is kept.")
+        .about("2.2.3", BY_SUBCOMMAND, "Commands that inspect how a value is stored.")
         .subcommands(&[
             object("encoding", generic::object_encoding).about(
                 "2.2.3",
@@ -146,12 +148,12 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[EXPIRE_WHEN]),
     command("pexpire", -3, generic::pexpire)
-        .about("2.6.0", CONSTANT, "Lets a key expire after some milliseconds.")
+        .about("2.6.0", CONSTANT, "Sets the time to live of a key in milliseconds.")
         .syntax("key milliseconds [NX | XX | GT | LT]")
         .flags(WRITE_FAST)
         .keys(&[EXPIRE_WHEN]),
     command("pexpireat", -3, generic::pexpireat)
-        .about("2.6.0", CONSTANT, "Lets a key expire at a Unix time in milliseconds.")
+        .about("2.6.0", CONSTANT, "Sets the expiry of a key to a Unix time in milliseconds.")
         .syntax("key unix-time-milliseconds [NX | XX | GT | LT]")
         .flags(WRITE_FAST)
         .keys(&[EXPIRE_WHEN]),
@@ -170,24 +172,24 @@ pub const COMMANDS: &[Command] = &[
         .about("1.0.0", CONSTANT, "Returns one key of the database, picked at random.")
         .tips(&[ALL_SHARDS, SPECIAL_RESPONSE, RANDOM]),
     command("rename", 3, generic::rename)
-        .about("1.0.0", CONSTANT, "Renames a key, replacing one of the new name.")
+        .about("1.0.0", CONSTANT, "Renames a key, overwriting the destination.")
         .syntax("key newkey")
         .flags(WRITE)
         .keys(&[first(RW_ACCESS_DELETE), KeySpec::one(2, OW_UPDATE)]),
     command("renamenx", 3, generic::renamenx)
-        .about("1.0.0", CONSTANT, "Renames a key, if there is none of the new name.")
+        .about("1.0.0", CONSTANT, "Renames a key if the destination does not exist.")
         .syntax("key newkey")
         .flags(WRITE_FAST)
         .keys(&[first(RW_ACCESS_DELETE), KeySpec::one(2, OW_INSERT)]),
-    RESTORE.about("2.6.0", SERIALIZE, "Creates a key from what DUMP returned."),
+    RESTORE.about("2.6.0", SERIALIZE, "Creates a key from a DUMP payload."),
     Command { name: "restore-asking", group: Group::Server, ..RESTORE }
         .about("3.0.0", SERIALIZE, "RESTORE into a slot that is being imported, as MIGRATE sends it in a cluster.")
         .flags(Flags::ASKING.or(Flags::SYSCMD)),
     server("scan", -2, Server::Scan)
         .about(
             "2.8.0",
-            "O(1) a call, O(N) for all N keys of the database.",
-            "Walks over the keys of the database in small steps.",
+            "O(1) per call, O(N) for all N keys of the database.",
+            "Iterates incrementally over the keys of the database.",
         )
         .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type]")
         .tips(&[RANDOM, SPECIAL_REQUEST, SPECIAL_RESPONSE]),
@@ -195,7 +197,7 @@ pub const COMMANDS: &[Command] = &[
         .about(
             "1.0.0",
             BY_SORTED,
-            "Returns or stores the elements of a list, set or sorted set in order of themselves or of other keys.",
+            "Sorts a list, set or sorted set by its elements or by other keys, and returns or stores the result.",
         )
         .syntax("key [BY by-pattern] [LIMIT offset count] [GET get-pattern [GET get-pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]")
         .flags(WRITE_OOM.or(Flags::MOVABLEKEYS).or(Flags::BARRIER))
@@ -205,7 +207,7 @@ pub const COMMANDS: &[Command] = &[
         .about(
             "7.0.0",
             BY_SORTED,
-            "Returns the elements of a list, set or sorted set in order of themselves or of other keys.",
+            "Sorts a list, set or sorted set by its elements or by other keys, and returns the result.",
         )
         .syntax("key [BY by-pattern] [LIMIT offset count] [GET get-pattern [GET get-pattern ...]] [ASC | DESC] [ALPHA]")
         .flags(READ.or(Flags::MOVABLEKEYS).or(Flags::BARRIER))
@@ -231,7 +233,7 @@ pub const COMMANDS: &[Command] = &[
     command("unlink", -2, generic::unlink)
         .about(
             "4.0.0",
-            "O(1) a key; memory is given back later.",
+            "O(1) per key; memory is freed later.",
             "Deletes keys, freeing large values in the background.",
         )
         .syntax("key [key ...]")

@@ -1,3 +1,5 @@
+//! Command table entries for the geo commands.
+
 use super::*;
 use crate::commands::{BeginSearch, Ctx, FindKeys, KeyParser, Outcome, geo};
 use crate::resp::Args;
@@ -6,45 +8,45 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
     Command::new(name, arity, Group::Geo, Handler::Data(run))
 }
 
-/// The key behind a word that says that results are stored.
+/// Returns the specification of the destination key that follows a STORE keyword.
 const fn behind(word: &'static str, from: i8, parser: KeyParser) -> KeySpec {
     let one = FindKeys::Range { last: 0, step: 1, limit: 0 };
     KeySpec::new(BeginSearch::Keyword(word, from), one, OW_UPDATE).found_by(parser)
 }
 
-/// Both words name the same thing, so only one of them counts, and one specification is enough to find it.
+/// STORE and STOREDIST name the same destination and only one applies, so the first specification finds it.
 const NOTHING_ELSE: KeyParser = |_| None;
 
 const BY_MEMBER: &str = "O(N) where N is the number of members asked for.";
-const SEARCH: &str = "O(N+log(M)) with N places in the cells that cover the figure, of M in all.";
+const SEARCH: &str = "O(N+log(M)) with N locations in the cells that cover the area, of M in total.";
 
 pub const COMMANDS: &[Command] = &[
     command("geoadd", -5, geo::geoadd)
         .about(
             "3.2.0",
-            "O(log(N)) for each place, N being the size of the sorted set.",
-            "Adds places to a sorted set, or moves them.",
+            "O(log(N)) for each location, N being the size of the sorted set.",
+            "Adds locations to a sorted set, or moves them.",
         )
         .syntax("key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]")
         .flags(WRITE_OOM)
         .keys(&[first(RW_UPDATE)]),
     command("geodist", -4, geo::geodist)
-        .about("3.2.0", CONSTANT, "Returns the distance between two places.")
+        .about("3.2.0", CONSTANT, "Returns the distance between two locations.")
         .syntax("key member1 member2 [M | KM | FT | MI]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("geohash", -2, geo::geohash)
-        .about("3.2.0", BY_MEMBER, "Returns places as standard geohashes.")
+        .about("3.2.0", BY_MEMBER, "Returns locations as standard geohashes.")
         .syntax("key [member [member ...]]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("geopos", -2, geo::geopos)
-        .about("3.2.0", BY_MEMBER, "Returns the longitudes and latitudes of places.")
+        .about("3.2.0", BY_MEMBER, "Returns the longitudes and latitudes of locations.")
         .syntax("key [member [member ...]]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("georadius", -6, geo::georadius)
-        .about("3.2.0", SEARCH, "Returns or stores the places around a point.")
+        .about("3.2.0", SEARCH, "Returns or stores the locations around a point.")
         .syntax(
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         )
@@ -52,7 +54,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS), behind("STORE", 6, geo::stored_by_radius), behind("STOREDIST", 6, NOTHING_ELSE)])
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument"),
     command("georadius_ro", -6, geo::georadius_ro)
-        .about("3.2.10", SEARCH, "Returns the places around a point.")
+        .about("3.2.10", SEARCH, "Returns the locations around a point.")
         .syntax(
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         )
@@ -60,7 +62,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument"),
     command("georadiusbymember", -5, geo::georadiusbymember)
-        .about("3.2.0", SEARCH, "Returns or stores the places around another place.")
+        .about("3.2.0", SEARCH, "Returns or stores the locations around a member.")
         .syntax(
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         )
@@ -68,7 +70,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS), behind("STORE", 5, geo::stored_by_member), behind("STOREDIST", 5, NOTHING_ELSE)])
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments"),
     command("georadiusbymember_ro", -5, geo::georadiusbymember_ro)
-        .about("3.2.10", SEARCH, "Returns the places around another place.")
+        .about("3.2.10", SEARCH, "Returns the locations around a member.")
         .syntax(
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         )
@@ -76,14 +78,14 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments"),
     command("geosearch", -7, geo::geosearch)
-        .about("6.2.0", SEARCH, "Returns the places in a circle or a box.")
+        .about("6.2.0", SEARCH, "Returns the locations in a circle or a box.")
         .syntax(
             "key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         )
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("geosearchstore", -8, geo::geosearchstore)
-        .about("6.2.0", SEARCH, "Stores the places in a circle or a box.")
+        .about("6.2.0", SEARCH, "Stores the locations in a circle or a box.")
         .syntax(
             "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
         )

@@ -1,3 +1,5 @@
+//! Command table entries for the hash commands.
+
 use super::*;
 use crate::commands::{Ctx, Outcome, hash};
 use crate::resp::Args;
@@ -16,22 +18,22 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(KeyAccess::RW.or(KeyAccess::DELETE))]),
     command("hexists", 3, hash::hexists)
-        .about("2.0.0", CONSTANT, "Tells whether a hash has a field.")
+        .about("2.0.0", CONSTANT, "Returns whether a hash has a field.")
         .syntax("key field")
         .flags(READ_FAST)
         .keys(&[first(RO)]),
     command("hexpire", -6, hash::hexpire)
-        .about("7.4.0", OF_FIELDS, "Lets fields expire after some seconds.")
+        .about("7.4.0", OF_FIELDS, "Sets the time to live of fields in seconds.")
         .syntax("key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hexpireat", -6, hash::hexpireat)
-        .about("7.4.0", OF_FIELDS, "Lets fields expire at a Unix time in seconds.")
+        .about("7.4.0", OF_FIELDS, "Sets the expiry of fields to a Unix time in seconds.")
         .syntax("key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hexpiretime", -5, hash::hexpiretime)
-        .about("7.4.0", OF_FIELDS, "Tells when fields expire, as Unix times in seconds.")
+        .about("7.4.0", OF_FIELDS, "Returns when fields expire, as Unix times in seconds.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
@@ -91,39 +93,39 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RW_UPDATE)])
         .deprecated("4.0.0", "`HSET` with multiple field-value pairs"),
     command("hpersist", -5, hash::hpersist)
-        .about("7.4.0", OF_FIELDS, "Takes the expiry of fields away.")
+        .about("7.4.0", OF_FIELDS, "Removes the expiry of fields.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(WRITE_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hpexpire", -6, hash::hpexpire)
-        .about("7.4.0", OF_FIELDS, "Lets fields expire after some milliseconds.")
+        .about("7.4.0", OF_FIELDS, "Sets the time to live of fields in milliseconds.")
         .syntax("key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hpexpireat", -6, hash::hpexpireat)
-        .about("7.4.0", OF_FIELDS, "Lets fields expire at a Unix time in milliseconds.")
+        .about("7.4.0", OF_FIELDS, "Sets the expiry of fields to a Unix time in milliseconds.")
         .syntax("key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hpexpiretime", -5, hash::hpexpiretime)
-        .about("7.4.0", OF_FIELDS, "Tells when fields expire, as Unix times in milliseconds.")
+        .about("7.4.0", OF_FIELDS, "Returns when fields expire, as Unix times in milliseconds.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("hpttl", -5, hash::hpttl)
-        .about("7.4.0", OF_FIELDS, "Tells for how many milliseconds fields are still there.")
+        .about("7.4.0", OF_FIELDS, "Returns the time to live of fields in milliseconds.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)])
         .tips(&[RANDOM]),
     command("hrandfield", -2, hash::hrandfield)
-        .about("6.2.0", "O(N) where N is the number of fields returned.", "Returns fields of a hash by chance.")
+        .about("6.2.0", "O(N) where N is the number of fields returned.", "Returns random fields of a hash.")
         .syntax("key [count [WITHVALUES]]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
         .tips(&[RANDOM]),
     command("hscan", -3, hash::hscan)
-        .about("2.8.0", "O(1) a call, O(N) for all of a hash of N fields.", "Passes through the fields of a hash in steps.")
+        .about("2.8.0", "O(1) per call, O(N) for all N fields.", "Iterates incrementally over the fields of a hash.")
         .syntax("key cursor [MATCH pattern] [COUNT count] [NOVALUES]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
@@ -134,7 +136,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hsetex", -6, hash::hsetex)
-        .about("8.0.0", OF_FIELDS, "Sets fields of a hash, and when they expire.")
+        .about("8.0.0", OF_FIELDS, "Sets fields of a hash and their expiry.")
         .syntax(
             "key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
         )
@@ -151,7 +153,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO)]),
     command("httl", -5, hash::httl)
-        .about("7.4.0", OF_FIELDS, "Tells for how many seconds fields are still there.")
+        .about("7.4.0", OF_FIELDS, "Returns the time to live of fields in seconds.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)])

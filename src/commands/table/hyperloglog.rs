@@ -1,3 +1,5 @@
+//! Command table entries for the HyperLogLog commands.
+
 use super::*;
 use crate::commands::{Ctx, Outcome, hyperloglog};
 use crate::resp::Args;
@@ -26,9 +28,9 @@ pub const COMMANDS: &[Command] = &[
         )
         .syntax("key [key ...]")
         .flags(READ.or(Flags::MAY_REPLICATE))
-        .keys(&[KeySpec::range(1, -1, 1, RW_ACCESS).notes("The estimate of one key is kept in it.")]),
+        .keys(&[KeySpec::range(1, -1, 1, RW_ACCESS).notes("With a single key, the estimate is cached in the value.")]),
     command("pfdebug", 3, hyperloglog::pfdebug)
-        .about("2.8.9", "N/A", "Shows what a HyperLogLog is made of.")
+        .about("2.8.9", "N/A", "Shows the internals of a HyperLogLog.")
         .syntax("subcommand key")
         .flags(WRITE_OOM.or(Flags::ADMIN))
         .keys(&[KeySpec::one(2, RW_ACCESS)]),

@@ -1,3 +1,5 @@
+//! Command table entries for the list commands.
+
 use super::*;
 use crate::commands::{Ctx, Outcome, list};
 use crate::resp::Args;
@@ -12,7 +14,7 @@ const WAITS: Flags = Flags::BLOCKING.or(Flags::BARRIER);
 const BY_LENGTH: &str = "O(N) where N is the length of the list.";
 const BY_COUNT: &str = "O(N) where N is the number of elements.";
 const BY_KEYS_AND_COUNT: &str = "O(N+M) where N is the number of keys and M the number of elements returned.";
-/// What it takes to reach an element, in a tree of nodes.
+/// The cost of reaching an element in a tree of nodes.
 const BY_PLACE: &str = "O(log(N)) where N is the length of the list.";
 
 const MOVES: &[KeySpec] = &[first(RW_ACCESS_DELETE), KeySpec::one(2, RW_INSERT)];
@@ -24,7 +26,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM.or(WAITS))
         .keys(MOVES),
     command("blmpop", -5, list::blmpop)
-        .about("7.0.0", BY_KEYS_AND_COUNT, "Pops elements of the first list that is there, or waits for one.")
+        .about("7.0.0", BY_KEYS_AND_COUNT, "Pops elements of the first non-empty list, or waits for one.")
         .syntax("timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
         .flags(WRITE.or(WAITS).or(Flags::MOVABLEKEYS))
         .keys(&[KeySpec::counted(2, RW_ACCESS_DELETE)]),
@@ -32,7 +34,7 @@ pub const COMMANDS: &[Command] = &[
         .about(
             "2.0.0",
             "O(N) where N is the number of keys.",
-            "Pops the first element of the first list that is there, or waits for one.",
+            "Pops the first element of the first non-empty list, or waits for one.",
         )
         .syntax("key [key ...] timeout")
         .flags(WRITE.or(WAITS))
@@ -41,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         .about(
             "2.0.0",
             "O(N) where N is the number of keys.",
-            "Pops the last element of the first list that is there, or waits for one.",
+            "Pops the last element of the first non-empty list, or waits for one.",
         )
         .syntax("key [key ...] timeout")
         .flags(WRITE.or(WAITS))
@@ -61,7 +63,7 @@ pub const COMMANDS: &[Command] = &[
         .about(
             "2.2.0",
             "O(N) where N is the number of elements up to the pivot.",
-            "Puts an element in front of another, or behind it.",
+            "Inserts an element before or after another.",
         )
         .syntax("key <BEFORE | AFTER> pivot element")
         .flags(WRITE_OOM)
@@ -77,7 +79,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(MOVES),
     command("lmpop", -4, list::lmpop)
-        .about("7.0.0", BY_KEYS_AND_COUNT, "Pops elements of the first list that is there.")
+        .about("7.0.0", BY_KEYS_AND_COUNT, "Pops elements of the first non-empty list.")
         .syntax("numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
         .flags(WRITE.or(Flags::MOVABLEKEYS))
         .keys(&[KeySpec::counted(1, RW_ACCESS_DELETE)]),
@@ -111,7 +113,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("lrem", 4, list::lrem)
-        .about("1.0.0", BY_LENGTH, "Removes elements that equal a text.")
+        .about("1.0.0", BY_LENGTH, "Removes elements that equal a value.")
         .syntax("key count element")
         .flags(WRITE)
         .keys(&[first(RW_DELETE)]),

@@ -1,13 +1,13 @@
-//! The command table: every command the server knows, with all that is known of it.
+//! The command table: all commands and their metadata.
 //!
-//! Arity, flags, key specifications, categories and tips are those that Redis 7.2 documents; a test compares them with
-//! what a Redis 7.0.15 printed and lists where and why they differ. `since` is the Redis version that introduced the
-//! command, or the Valkey version, when only Valkey has it.
+//! Arity, flags, key specifications, categories and tips follow the Redis 7.2 documentation. A test compares them with
+//! the output of Redis 7.0.15 and lists each difference with its reason. `since` is the Redis version that introduced
+//! the command, or the Valkey version if only Valkey has it.
 //!
-//! One flag is ours. BARRIER marks the commands that name no key and read or change the state of the connection or
-//! the server: they wait until everything before them on their connection has answered.
+//! The BARRIER flag is specific to Basalt. It marks commands that name no key and read or change connection or server
+//! state. They wait until all earlier commands on their connection have replied.
 //!
-//! One file a group of the documentation.
+//! There is one file per documentation group.
 
 mod bitmap;
 mod cluster;
@@ -76,12 +76,12 @@ const fn concat<const N: usize>() -> [Command; N] {
     all
 }
 
-/// The top-level command of this name, given in lower case.
+/// Finds a top-level command by its lower-case name.
 pub fn find(name: &str) -> Option<&'static Command> {
     COMMANDS.iter().find(|command| command.name == name)
 }
 
-/// (group, full name, since) of every command and subcommand, for the compatibility page of the documentation.
+/// Returns (group, full name, since) for every command and subcommand, for the compatibility page of the documentation.
 pub fn compatibility() -> impl Iterator<Item = (Group, String, &'static str)> {
     COMMANDS.iter().flat_map(|command| {
         let own = (command.group, command.name.to_owned(), command.since);
@@ -98,7 +98,7 @@ const WRITE_FAST: Flags = WRITE.or(Flags::FAST);
 const WRITE_OOM: Flags = WRITE.or(Flags::DENYOOM);
 const WRITE_OOM_FAST: Flags = WRITE_OOM.or(Flags::FAST);
 const LOADING_STALE: Flags = Flags::LOADING.or(Flags::STALE);
-/// What most connection commands have.
+/// The flags of most connection commands.
 const UNSCRIPTED: Flags = LOADING_STALE.or(Flags::NOSCRIPT);
 const ADMIN: Flags = UNSCRIPTED.or(Flags::ADMIN);
 
@@ -129,7 +129,7 @@ const SPECIAL_RESPONSE: &str = "response_policy:special";
 const CONSTANT: &str = "O(1)";
 const BY_SUBCOMMAND: &str = "Depends on subcommand.";
 
-/// A container's HELP, which every container has.
+/// Returns the HELP subcommand, which every container has.
 const fn help(group: Group, handler: Handler, since: &'static str) -> Command {
     Command::new("help", 2, group, handler).about(since, CONSTANT, "Print this help.").flags(LOADING_STALE)
 }

@@ -1,6 +1,8 @@
+//! Command table entries for the pub/sub commands.
+
 use super::*;
 
-/// A shard channel is routed like a key, but is none.
+/// A shard channel is routed like a key, but is not one.
 const SHARD_CHANNEL: &[KeySpec] = &[first(KeyAccess::NOT_KEY)];
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyAccess::NOT_KEY)];
 

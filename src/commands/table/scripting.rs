@@ -1,3 +1,5 @@
+//! Command table entries for the scripting and function commands.
+
 use super::*;
 
 const fn command(name: &'static str, arity: i16, server: Server) -> Command {
@@ -24,7 +26,7 @@ const fn function(name: &'static str, arity: i16) -> Command {
     command(name, arity, Server::Function)
 }
 
-const BY_SCRIPT: &str = "That of the script.";
+const BY_SCRIPT: &str = "Depends on the script.";
 const BY_CODE: &str = "O(N) where N is the length of the code.";
 const BY_FUNCTIONS: &str = "O(N) where N is the number of functions.";
 const BY_SCRIPTS: &str = "O(N) where N is the number of scripts.";
@@ -56,7 +58,7 @@ pub const COMMANDS: &[Command] = &[
                 .syntax("library-name")
                 .flags(WRITE)
                 .tips(EVERY_SHARD),
-            function("dump", 2).about("7.0.0", BY_CODE, "Returns all libraries in the form that RESTORE takes."),
+            function("dump", 2).about("7.0.0", BY_CODE, "Returns all libraries in the format that RESTORE accepts."),
             function("flush", -2)
                 .about("7.0.0", BY_FUNCTIONS, "Removes all libraries.")
                 .syntax("[ASYNC | SYNC]")
@@ -81,7 +83,7 @@ pub const COMMANDS: &[Command] = &[
                 .flags(WRITE_OOM)
                 .tips(EVERY_SHARD),
             function("stats", 2)
-                .about("7.0.0", CONSTANT, "Tells which function is running, and how many there are.")
+                .about("7.0.0", CONSTANT, "Returns the running function and the number of functions.")
                 .flags(Flags::ALLOW_BUSY)
                 .tips(&[RANDOM, ALL_SHARDS, SPECIAL_RESPONSE]),
             help(Group::Scripting, Handler::Server(Server::Function), "7.0.0"),
@@ -93,7 +95,7 @@ pub const COMMANDS: &[Command] = &[
                 .about("3.2.0", CONSTANT, "Accepts only NO: there is no debugger.")
                 .syntax("<YES | SYNC | NO>"),
             script("exists", -3)
-                .about("2.6.0", BY_SCRIPTS, "Tells which scripts are cached.")
+                .about("2.6.0", BY_SCRIPTS, "Returns whether scripts are cached.")
                 .syntax("sha1 [sha1 ...]")
                 .tips(&[ALL_SHARDS, "response_policy:agg_logical_and"]),
             script("flush", -2)

@@ -1,3 +1,5 @@
+//! Command table entries for the Sentinel commands.
+
 use super::*;
 
 const fn command(name: &'static str, arity: i16) -> Command {
@@ -12,67 +14,67 @@ const BY_PRIMARIES: &str = "O(N) where N is the number of primaries.";
 const BY_REPLICAS: &str = "O(N) where N is the number of replicas.";
 const OLD_WORD: &str = "8.0.0";
 
-/// Known to a Sentinel only.
+/// Available only in Sentinel mode.
 pub const COMMANDS: &[Command] = &[Command::new("sentinel", -2, Group::Sentinel, Handler::Container)
     .about("2.8.4", BY_SUBCOMMAND, "Commands about the groups that a Sentinel watches.")
     .subcommands(SENTINEL)];
 
 const SENTINEL: &[Command] = &[
-    of_group("ckquorum").about("2.8.4", CONSTANT, "Tells whether enough Sentinels can be reached for a failover."),
+    of_group("ckquorum").about("2.8.4", CONSTANT, "Checks whether enough Sentinels are reachable for a failover."),
     command("config", -4)
-        .about("6.2.0", "O(N) where N is the number of parameters.", "Shows or changes what concerns all groups.")
+        .about("6.2.0", "O(N) where N is the number of parameters.", "Shows or changes the global Sentinel settings.")
         .syntax("<GET parameter [parameter ...] | SET parameter value [parameter value ...]>"),
     command("debug", -2)
-        .about("7.0.0", "O(N) where N is the number of parameters.", "Shows or changes how often things happen.")
+        .about("7.0.0", "O(N) where N is the number of parameters.", "Shows or changes the timing parameters.")
         .syntax("[parameter value [parameter value ...]]"),
     command("failover", -3)
-        .about("2.8.4", CONSTANT, "Lets a replica take over, without asking other Sentinels.")
+        .about("2.8.4", CONSTANT, "Starts a failover without the agreement of other Sentinels.")
         .syntax("primary-name [COORDINATED | FORCE]"),
-    command("flushconfig", 2).about("2.8.4", CONSTANT, "Writes the configuration file anew."),
+    command("flushconfig", 2).about("2.8.4", CONSTANT, "Rewrites the configuration file."),
     of_group("get-master-addr-by-name")
-        .about("2.8.4", CONSTANT, "Returns where the primary of that name is.")
+        .about("2.8.4", CONSTANT, "Returns the address of the named primary.")
         .deprecated(OLD_WORD, "`SENTINEL GET-PRIMARY-ADDR-BY-NAME`"),
-    of_group("get-primary-addr-by-name").about("8.0.0", CONSTANT, "Returns where the primary of that name is."),
+    of_group("get-primary-addr-by-name").about("8.0.0", CONSTANT, "Returns the address of the named primary."),
     command("info-cache", -3)
-        .about("3.2.0", "O(N) where N is the number of instances.", "Returns what nodes have last said in INFO.")
+        .about("3.2.0", "O(N) where N is the number of instances.", "Returns the cached INFO replies of nodes.")
         .syntax("primary-name [primary-name ...]"),
     is_down("is-master-down-by-addr", "2.8.4").deprecated(OLD_WORD, "`SENTINEL IS-PRIMARY-DOWN-BY-ADDR`"),
     is_down("is-primary-down-by-addr", "8.0.0"),
     of_group("master")
-        .about("2.8.4", CONSTANT, "Returns what is known of a primary.")
+        .about("2.8.4", CONSTANT, "Returns the state of a primary.")
         .deprecated(OLD_WORD, "`SENTINEL PRIMARY`"),
     command("masters", 2)
-        .about("2.8.4", BY_PRIMARIES, "Returns what is known of all primaries.")
+        .about("2.8.4", BY_PRIMARIES, "Returns the state of all primaries.")
         .deprecated(OLD_WORD, "`SENTINEL PRIMARIES`"),
     command("monitor", 6).about("2.8.4", CONSTANT, "Watches another primary.").syntax("name ip port quorum"),
     command("myid", 2).about("6.2.0", CONSTANT, "Returns the ID of this Sentinel."),
     command("pending-scripts", 2).about("2.8.4", CONSTANT, "Returns the scripts that run or wait."),
-    command("primaries", 2).about("8.0.0", BY_PRIMARIES, "Returns what is known of all primaries."),
-    of_group("primary").about("8.0.0", CONSTANT, "Returns what is known of a primary."),
-    of_group("remove").about("2.8.4", CONSTANT, "Watches a primary no more."),
-    of_group("replicas").about("5.0.0", BY_REPLICAS, "Returns what is known of a primary's replicas."),
+    command("primaries", 2).about("8.0.0", BY_PRIMARIES, "Returns the state of all primaries."),
+    of_group("primary").about("8.0.0", CONSTANT, "Returns the state of a primary."),
+    of_group("remove").about("2.8.4", CONSTANT, "Stops monitoring a primary."),
+    of_group("replicas").about("5.0.0", BY_REPLICAS, "Returns the state of a primary's replicas."),
     command("reset", 3)
-        .about("2.8.4", BY_PRIMARIES, "Forgets replicas and Sentinels of primaries, and finds them anew.")
+        .about("2.8.4", BY_PRIMARIES, "Forgets replicas and Sentinels of primaries, and rediscovers them.")
         .syntax("pattern"),
     of_group("sentinels").about(
         "2.8.4",
         "O(N) where N is the number of Sentinels.",
-        "Returns what is known of the other Sentinels of a primary.",
+        "Returns the state of the other Sentinels of a primary.",
     ),
     command("set", -5)
         .about("2.8.4", CONSTANT, "Changes how a primary is watched.")
         .syntax("primary-name option value [option value ...]"),
     command("simulate-failure", -3)
-        .about("3.2.0", CONSTANT, "Lets this Sentinel crash in its next failover.")
+        .about("3.2.0", CONSTANT, "Makes this Sentinel crash in its next failover.")
         .syntax("[CRASH-AFTER-ELECTION] [CRASH-AFTER-PROMOTION] [HELP]"),
     of_group("slaves")
-        .about("2.8.0", BY_REPLICAS, "Returns what is known of a primary's replicas.")
+        .about("2.8.0", BY_REPLICAS, "Returns the state of a primary's replicas.")
         .deprecated("5.0.0", "`SENTINEL REPLICAS`"),
     help(Group::Sentinel, Handler::Server(Server::Sentinel), "6.2.0"),
 ];
 
 const fn is_down(name: &'static str, since: &'static str) -> Command {
     command(name, 6)
-        .about(since, CONSTANT, "Tells another Sentinel whether a primary seems down, and votes.")
+        .about(since, CONSTANT, "Reports to another Sentinel whether a primary seems down, and votes.")
         .syntax("ip port current-epoch runid")
 }

@@ -1,3 +1,5 @@
+//! Command table entries for the server administration commands.
+
 use super::*;
 use crate::commands::generic;
 
@@ -59,11 +61,12 @@ const fn replicaof(name: &'static str) -> Command {
     command(name, 3, Server::ReplicaOf).syntax("<host port | NO ONE>").flags(ROLES.or(Flags::NO_ASYNC_LOADING))
 }
 
-/// What changes the role has these, and what makes a connection one of a replica.
+/// The flags of commands that change the node's role. `SYNC_FLAGS` is for those that turn a connection into a replica
+/// link.
 const ROLES: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::BARRIER);
 const SYNCS: Flags = SAVES.or(Flags::NO_MULTI);
 
-/// What begins to write files.
+/// The flags of commands that start writing files.
 const SAVES: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER);
 
 const BY_USERS: &str = "O(N) where N is the number of users.";
@@ -74,7 +77,7 @@ const BY_PARAMETERS: &str = "O(N) where N is the number of parameters given.";
 const BY_ALLOCATIONS: &str = "Depends on how much memory is allocated; can be slow.";
 
 pub const COMMANDS: &[Command] = &[
-    container("acl").about("6.0.0", BY_SUBCOMMAND, "Commands about users and what they may do.").subcommands(ACL),
+    container("acl").about("6.0.0", BY_SUBCOMMAND, "Commands about users and their permissions.").subcommands(ACL),
     introspection("command", -1)
         .about("2.8.13", "O(N) where N is the number of commands.", "Describes all commands.")
         .tips(&[RANDOM_ORDER])
@@ -84,10 +87,10 @@ pub const COMMANDS: &[Command] = &[
         .subcommands(COMMANDLOG),
     container("config").about("2.0.0", BY_SUBCOMMAND, "Commands about configuration parameters.").subcommands(CONFIG),
     command("bgrewriteaof", 1, Server::BgRewriteAof)
-        .about("1.0.0", CONSTANT, "Writes the append-only file anew, beside other work.")
+        .about("1.0.0", CONSTANT, "Rewrites the append-only file in the background.")
         .flags(SAVES),
     command("bgsave", -1, Server::BgSave)
-        .about("1.0.0", CONSTANT, "Saves a snapshot, beside other work.")
+        .about("1.0.0", CONSTANT, "Saves a snapshot in the background.")
         .syntax("[SCHEDULE]")
         .flags(SAVES),
     command("dbsize", 1, Server::DbSize)
@@ -99,7 +102,7 @@ pub const COMMANDS: &[Command] = &[
         .about("1.0.0", BY_SUBCOMMAND, "Commands for tests and for developers of the server.")
         .flags(ADMIN.or(Flags::BARRIER).or(Flags::SYSCMD)),
     command("failover", -1, Server::Failover)
-        .about("6.2.0", CONSTANT, "Lets one of the replicas take over as the primary.")
+        .about("6.2.0", CONSTANT, "Hands the primary role over to a replica.")
         .syntax("[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]")
         .flags(ROLES),
     flush("flushall", Server::FlushAll).about(
@@ -116,7 +119,7 @@ pub const COMMANDS: &[Command] = &[
         .about("8.6.0", BY_SUBCOMMAND, "Commands about the keys that take the most time and traffic.")
         .subcommands(HOTKEYS),
     command("info", -1, Server::Info)
-        .about("1.0.0", CONSTANT, "Returns figures about the server, all or by section.")
+        .about("1.0.0", CONSTANT, "Returns statistics about the server, all or by section.")
         .syntax("[section [section ...]]")
         .flags(LOADING_STALE.or(Flags::BARRIER))
         .acl(Acl::DANGEROUS)
@@ -137,11 +140,11 @@ pub const COMMANDS: &[Command] = &[
         .about("1.0.0", "", "Shows every command that the server executes from now on.")
         .flags(ADMIN.or(Flags::BARRIER)),
     command("psync", -3, Server::Psync)
-        .about("2.8.0", "", "Makes the connection that of a replica, which goes on where it was.")
+        .about("2.8.0", "", "Starts replication on this connection, resuming from an offset.")
         .syntax("replicationid offset")
         .flags(SYNCS),
     command("replconf", -1, Server::ReplConf)
-        .about("3.0.0", CONSTANT, "What a replica tells its primary of itself.")
+        .about("3.0.0", CONSTANT, "An internal command with which a replica configures its link.")
         .flags(ADMIN.or(Flags::ALLOW_BUSY).or(Flags::BARRIER)),
     replicaof("replicaof").about("5.0.0", CONSTANT, "Makes the server a replica of another, or a primary."),
     command("role", 1, Server::Role)
@@ -149,10 +152,10 @@ pub const COMMANDS: &[Command] = &[
         .flags(UNSCRIPTED.or(Flags::FAST).or(Flags::BARRIER))
         .acl(Acl::ADMIN.or(Acl::DANGEROUS)),
     command("save", 1, Server::Save)
-        .about("1.0.0", "O(N) where N is the number of keys.", "Saves a snapshot, and answers when that is done.")
+        .about("1.0.0", "O(N) where N is the number of keys.", "Saves a snapshot and replies when it is complete.")
         .flags(SYNCS),
     command("shutdown", -1, Server::Shutdown)
-        .about("1.0.0", "O(N) when saving, where N is the number of keys; otherwise O(1).", "Ends the server.")
+        .about("1.0.0", "O(N) when saving, where N is the number of keys; otherwise O(1).", "Shuts down the server.")
         .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT] [FAILOVER]")
         .flags(ADMIN.or(Flags::NO_MULTI).or(Flags::ALLOW_BUSY).or(Flags::BARRIER)),
     replicaof("slaveof")
@@ -171,7 +174,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST.or(Flags::BARRIER))
         .acl(Acl::KEYSPACE.or(Acl::DANGEROUS)),
     command("sync", 1, Server::Psync)
-        .about("1.0.0", "", "Makes the connection that of a replica, which begins anew.")
+        .about("1.0.0", "", "Starts replication on this connection with a full sync.")
         .flags(SYNCS),
     command("time", 1, Server::Time)
         .about("2.6.0", CONSTANT, "Returns the time of the server.")
@@ -188,20 +191,20 @@ const ACL: &[Command] = &[
         .syntax("username [username ...]")
         .tips(&[ALL_NODES, ALL_SUCCEEDED]),
     acl_admin("dryrun", -4)
-        .about("7.0.0", BY_RULES, "Tells whether a user may run a command, without running it.")
+        .about("7.0.0", BY_RULES, "Returns whether a user may run a command, without running it.")
         .syntax("username command [arg [arg ...]]"),
     acl("genpass", -2).about("6.0.0", CONSTANT, "Returns a random password.").syntax("[bits]"),
     acl_admin("getuser", 3).about("6.0.0", BY_RULES, "Describes a user.").syntax("username"),
     acl_admin("list", 2).about("6.0.0", BY_USERS, "Returns all users as lines of an ACL file."),
-    acl_admin("load", 2).about("6.0.0", BY_USERS, "Replaces all users by those of the ACL file."),
+    acl_admin("load", 2).about("6.0.0", BY_USERS, "Reloads all users from the ACL file."),
     acl_admin("log", -2)
-        .about("6.0.0", "O(N) where N is the number of entries.", "Returns what was denied lately, or forgets it.")
+        .about("6.0.0", "O(N) where N is the number of entries.", "Returns or clears the log of recent denials.")
         .syntax("[count | RESET]"),
     acl_admin("save", 2)
         .about("6.0.0", BY_USERS, "Writes all users to the ACL file.")
         .tips(&[ALL_NODES, ALL_SUCCEEDED]),
     acl_admin("setuser", -3)
-        .about("6.0.0", BY_RULES, "Applies rules to a user, which is created if need be.")
+        .about("6.0.0", BY_RULES, "Applies rules to a user, creating the user if needed.")
         .syntax("username [rule [rule ...]]")
         .tips(&[ALL_NODES, ALL_SUCCEEDED]),
     acl_admin("users", 2).about("6.0.0", BY_USERS, "Returns the names of all users."),
@@ -219,7 +222,7 @@ const COMMAND: &[Command] = &[
         .about("2.8.13", BY_ARGUMENTS, "Returns the keys in a command line.")
         .syntax("command [arg [arg ...]]"),
     introspection("getkeysandflags", -3)
-        .about("7.0.0", BY_ARGUMENTS, "Returns the keys in a command line and what is done to them.")
+        .about("7.0.0", BY_ARGUMENTS, "Returns the keys in a command line and their access flags.")
         .syntax("command [arg [arg ...]]"),
     introspection("info", -2)
         .about("2.8.13", BY_NAMES, "Describes all or the named commands.")
@@ -271,11 +274,11 @@ const CONFIG: &[Command] = &[
 
 const HOTKEYS: &[Command] = &[
     hotkeys("get", 2)
-        .about("8.6.0", "O(N) where N is the number of cores.", "Returns the hottest keys by each metric.")
+        .about("8.6.0", "O(N) where N is the number of shards.", "Returns the hottest keys by each metric.")
         .tips(&[RANDOM, SPECIAL_REQUEST, SPECIAL_RESPONSE]),
     hotkeys("reset", 2).about("8.6.0", CONSTANT, "Frees the results, once tracking has stopped."),
     hotkeys("start", -2)
-        .about("8.6.0", CONSTANT, "Begins to track keys by processor time, network traffic or both.")
+        .about("8.6.0", CONSTANT, "Starts tracking keys by CPU time, network traffic or both.")
         .syntax(
             "METRICS <count [CPU] [NET]> [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS <count slot [slot ...]>] [BACKGROUND]",
         ),

@@ -1,3 +1,5 @@
+//! Command table entries for the set commands.
+
 use super::*;
 use crate::commands::{Ctx, Outcome, set};
 use crate::resp::Args;
@@ -45,17 +47,17 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[first(OW_UPDATE), SOURCES_OF_STORE]),
     command("sexpire", -6, set::sexpire)
-        .about("8.12.0", BY_MEMBERS, "Lets members expire after some seconds.")
+        .about("8.12.0", BY_MEMBERS, "Sets the time to live of members in seconds.")
         .syntax("key seconds [NX | XX | GT | LT] MEMBERS <nummembers member [member ...]>")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("sexpireat", -6, set::sexpireat)
-        .about("8.12.0", BY_MEMBERS, "Lets members expire at a Unix time in seconds.")
+        .about("8.12.0", BY_MEMBERS, "Sets the expiry of members to a Unix time in seconds.")
         .syntax("key unix-time-seconds [NX | XX | GT | LT] MEMBERS <nummembers member [member ...]>")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("sexpiretime", -5, set::sexpiretime)
-        .about("8.12.0", BY_MEMBERS, "Tells when members expire, as Unix times in seconds.")
+        .about("8.12.0", BY_MEMBERS, "Returns when members expire, as Unix times in seconds.")
         .syntax("key MEMBERS <nummembers member [member ...]>")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
@@ -76,7 +78,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[first(RW_UPDATE), SOURCES_OF_STORE]),
     command("sismember", 3, set::sismember)
-        .about("1.0.0", CONSTANT, "Tells whether a set has a member.")
+        .about("1.0.0", CONSTANT, "Returns whether a set has a member.")
         .syntax("key member")
         .flags(READ_FAST)
         .keys(&[first(RO)]),
@@ -87,7 +89,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .tips(&[RANDOM_ORDER]),
     command("smismember", -3, set::smismember)
-        .about("6.2.0", BY_MEMBERS, "Tells of each of several members whether a set has it.")
+        .about("6.2.0", BY_MEMBERS, "Returns whether a set contains each of several members.")
         .syntax("key member [member ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
@@ -102,17 +104,17 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("spexpire", -6, set::spexpire)
-        .about("8.12.0", BY_MEMBERS, "Lets members expire after some milliseconds.")
+        .about("8.12.0", BY_MEMBERS, "Sets the time to live of members in milliseconds.")
         .syntax("key milliseconds [NX | XX | GT | LT] MEMBERS <nummembers member [member ...]>")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("spexpireat", -6, set::spexpireat)
-        .about("8.12.0", BY_MEMBERS, "Lets members expire at a Unix time in milliseconds.")
+        .about("8.12.0", BY_MEMBERS, "Sets the expiry of members to a Unix time in milliseconds.")
         .syntax("key unix-time-milliseconds [NX | XX | GT | LT] MEMBERS <nummembers member [member ...]>")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("spexpiretime", -5, set::spexpiretime)
-        .about("8.12.0", BY_MEMBERS, "Tells when members expire, as Unix times in milliseconds.")
+        .about("8.12.0", BY_MEMBERS, "Returns when members expire, as Unix times in milliseconds.")
         .syntax("key MEMBERS <nummembers member [member ...]>")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
@@ -123,7 +125,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RW_ACCESS_DELETE)])
         .tips(&[RANDOM]),
     command("spttl", -5, set::spttl)
-        .about("8.12.0", BY_MEMBERS, "Tells in how many milliseconds members expire.")
+        .about("8.12.0", BY_MEMBERS, "Returns the time to live of members in milliseconds.")
         .syntax("key MEMBERS <nummembers member [member ...]>")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)])
@@ -140,25 +142,25 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(RW_DELETE)]),
     command("sscan", -3, set::sscan)
-        .about("2.8.0", "O(1) a call, O(N) for all N members.", "Walks over the members of a set in small steps.")
+        .about("2.8.0", "O(1) per call, O(N) for all N members.", "Iterates incrementally over the members of a set.")
         .syntax("key cursor [MATCH pattern] [COUNT count]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
         .tips(&[RANDOM]),
     command("sttl", -5, set::sttl)
-        .about("8.12.0", BY_MEMBERS, "Tells in how many seconds members expire.")
+        .about("8.12.0", BY_MEMBERS, "Returns the time to live of members in seconds.")
         .syntax("key MEMBERS <nummembers member [member ...]>")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)])
         .tips(&[RANDOM]),
     command("sunion", -2, set::sunion)
-        .about("1.0.0", BY_ALL, "Returns the members that any of several sets has.")
+        .about("1.0.0", BY_ALL, "Returns the union of several sets.")
         .syntax("key [key ...]")
         .flags(READ)
         .keys(SOURCES)
         .tips(&[RANDOM_ORDER]),
     command("sunionstore", -3, set::sunionstore)
-        .about("1.0.0", BY_ALL, "Stores the members that any of several sets has.")
+        .about("1.0.0", BY_ALL, "Stores the union of several sets.")
         .syntax("destination key [key ...]")
         .flags(WRITE_OOM)
         .keys(&[first(OW_UPDATE), SOURCES_OF_STORE]),

@@ -1,3 +1,5 @@
+//! Command table entries for the sorted set commands.
+
 use super::*;
 use crate::commands::{Ctx, Outcome, zset};
 use crate::resp::Args;
@@ -22,17 +24,17 @@ const DIFF: &str = "O(N*K)+O(M*log(M)) at most, with N members in the first of K
 
 pub const COMMANDS: &[Command] = &[
     command("bzmpop", -5, zset::bzmpop)
-        .about("7.0.0", MPOP, "Takes elements out of the first sorted set that has any, or waits for one.")
+        .about("7.0.0", MPOP, "Pops elements from the first non-empty sorted set, or waits for one.")
         .syntax("timeout numkeys key [key ...] <MIN | MAX> [COUNT count]")
         .flags(WAITING.or(Flags::MOVABLEKEYS))
         .keys(&[KeySpec::counted(2, RW_ACCESS_DELETE)]),
     command("bzpopmax", -3, zset::bzpopmax)
-        .about("5.0.0", LOG, "Takes the highest element out of the first sorted set that has any, or waits for one.")
+        .about("5.0.0", LOG, "Pops the highest element from the first non-empty sorted set, or waits for one.")
         .syntax("key [key ...] timeout")
         .flags(WAITING.or(Flags::FAST))
         .keys(&[KeySpec::range(1, -2, 1, RW_ACCESS_DELETE)]),
     command("bzpopmin", -3, zset::bzpopmin)
-        .about("5.0.0", LOG, "Takes the lowest element out of the first sorted set that has any, or waits for one.")
+        .about("5.0.0", LOG, "Pops the lowest element from the first non-empty sorted set, or waits for one.")
         .syntax("key [key ...] timeout")
         .flags(WAITING.or(Flags::FAST))
         .keys(&[KeySpec::range(1, -2, 1, RW_ACCESS_DELETE)]),
@@ -56,12 +58,12 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("zdiff", -3, zset::zdiff)
-        .about("6.2.0", DIFF, "Returns what the first of several sorted sets has and the others do not have.")
+        .about("6.2.0", DIFF, "Returns the difference of several sorted sets.")
         .syntax("numkeys key [key ...] [WITHSCORES]")
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zdiffstore", -4, zset::zdiffstore)
-        .about("6.2.0", DIFF, "Stores what the first of several sorted sets has and the others do not have.")
+        .about("6.2.0", DIFF, "Stores the difference of several sorted sets.")
         .syntax("destination numkeys key [key ...]")
         .flags(WRITE_MOVABLE)
         .keys(&[first(OW_UPDATE), KeySpec::counted(2, RO_ACCESS)]),
@@ -71,7 +73,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_ACCESS_UPDATE)]),
     command("zinter", -3, zset::zinter)
-        .about("6.2.0", INTER, "Returns what all of several sorted sets have.")
+        .about("6.2.0", INTER, "Returns the intersection of several sorted sets.")
         .syntax("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]")
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
@@ -79,23 +81,23 @@ pub const COMMANDS: &[Command] = &[
         .about(
             "7.0.0",
             "O(N*K) at most, N being the size of the smallest of K sorted sets.",
-            "Counts what all of several sorted sets have.",
+            "Counts the intersection of several sorted sets.",
         )
         .syntax("numkeys key [key ...] [LIMIT limit]")
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zinterstore", -4, zset::zinterstore)
-        .about("2.0.0", INTER, "Stores what all of several sorted sets have.")
+        .about("2.0.0", INTER, "Stores the intersection of several sorted sets.")
         .syntax("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]")
         .flags(WRITE_MOVABLE)
         .keys(&[first(OW_UPDATE), KeySpec::counted(2, RO_ACCESS)]),
     command("zlexcount", 4, zset::zlexcount)
-        .about("2.8.9", LOG, "Counts the members of a sorted set of one score that are within a range.")
+        .about("2.8.9", LOG, "Counts the members of a sorted set within a lexicographic range.")
         .syntax("key min max")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("zmpop", -4, zset::zmpop)
-        .about("7.0.0", MPOP, "Takes the lowest or highest elements out of the first sorted set that has any.")
+        .about("7.0.0", MPOP, "Pops the lowest or highest elements from the first non-empty sorted set.")
         .syntax("numkeys key [key ...] <MIN | MAX> [COUNT count]")
         .flags(WRITE.or(Flags::MOVABLEKEYS))
         .keys(&[KeySpec::counted(1, RW_ACCESS_DELETE)]),
@@ -109,12 +111,12 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("zpopmax", -2, zset::zpopmax)
-        .about("5.0.0", POP, "Takes the highest elements out of a sorted set and returns them.")
+        .about("5.0.0", POP, "Removes and returns the highest elements of a sorted set.")
         .syntax("key [count]")
         .flags(WRITE_FAST)
         .keys(&[first(RW_ACCESS_DELETE)]),
     command("zpopmin", -2, zset::zpopmin)
-        .about("5.0.0", POP, "Takes the lowest elements out of a sorted set and returns them.")
+        .about("5.0.0", POP, "Removes and returns the lowest elements of a sorted set.")
         .syntax("key [count]")
         .flags(WRITE_FAST)
         .keys(&[first(RW_ACCESS_DELETE)]),
@@ -134,7 +136,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("zrangebylex", -4, zset::zrangebylex)
-        .about("2.8.9", RANGE, "Returns the members of a sorted set of one score that are within a range.")
+        .about("2.8.9", RANGE, "Returns the members of a sorted set within a lexicographic range.")
         .syntax("key min max [LIMIT offset count]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
@@ -155,7 +157,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[first(OW_UPDATE), KeySpec::one(2, RO_ACCESS)]),
     command("zrank", -3, zset::zrank)
-        .about("2.0.0", LOG, "Returns the place of a member in a sorted set, from the lowest score.")
+        .about("2.0.0", LOG, "Returns the rank of a member in a sorted set, from the lowest score.")
         .syntax("key member [WITHSCORE]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
@@ -169,7 +171,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(RW_DELETE)]),
     command("zremrangebylex", 4, zset::zremrangebylex)
-        .about("2.8.9", REMOVAL, "Removes the members of a sorted set of one score that are within a range.")
+        .about("2.8.9", REMOVAL, "Removes the members of a sorted set within a lexicographic range.")
         .syntax("key min max")
         .flags(WRITE)
         .keys(&[first(RW_DELETE)]),
@@ -190,7 +192,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument"),
     command("zrevrangebylex", -4, zset::zrevrangebylex)
-        .about("2.8.9", RANGE, "Returns the members of a sorted set of one score that are within a range, backwards.")
+        .about("2.8.9", RANGE, "Returns the members of a sorted set within a lexicographic range, backwards.")
         .syntax("key max min [LIMIT offset count]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
@@ -202,15 +204,15 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments"),
     command("zrevrank", -3, zset::zrevrank)
-        .about("2.0.0", LOG, "Returns the place of a member in a sorted set, from the highest score.")
+        .about("2.0.0", LOG, "Returns the rank of a member in a sorted set, from the highest score.")
         .syntax("key member [WITHSCORE]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("zscan", -3, zset::zscan)
         .about(
             "2.8.0",
-            "O(1) for each call, O(N) for all that it takes to see all of N members.",
-            "Goes through the members of a sorted set and their scores, some with each call.",
+            "O(1) per call, O(N) for all N members.",
+            "Iterates incrementally over the members and scores of a sorted set.",
         )
         .syntax("key cursor [MATCH pattern] [COUNT count] [NOSCORES]")
         .flags(READ)
@@ -222,12 +224,12 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("zunion", -3, zset::zunion)
-        .about("6.2.0", UNION, "Returns what any of several sorted sets has.")
+        .about("6.2.0", UNION, "Returns the union of several sorted sets.")
         .syntax("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]")
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zunionstore", -4, zset::zunionstore)
-        .about("2.0.0", UNION, "Stores what any of several sorted sets has.")
+        .about("2.0.0", UNION, "Stores the union of several sorted sets.")
         .syntax("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]")
         .flags(WRITE_MOVABLE)
         .keys(&[first(OW_UPDATE), KeySpec::counted(2, RO_ACCESS)]),

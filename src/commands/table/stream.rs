@@ -1,3 +1,5 @@
+//! Command table entries for the stream commands.
+
 use super::*;
 use crate::commands::{BeginSearch, Ctx, FindKeys, Outcome, stream};
 use crate::resp::Args;
@@ -10,7 +12,8 @@ const fn container(name: &'static str) -> Command {
     Command::new(name, -2, Group::Stream, Handler::Container)
 }
 
-/// The first half of what stands behind STREAMS, looked for from this argument on.
+/// Returns the specification of the keys after STREAMS: the first half of the remaining arguments. The search starts at
+/// `from`.
 const fn streams(from: i8, access: KeyAccess) -> KeySpec {
     let first_half = FindKeys::Range { last: -1, step: 1, limit: 2 };
     KeySpec::new(BeginSearch::Keyword("STREAMS", from), first_half, access).found_by(stream::streams)
@@ -20,14 +23,14 @@ const RW_DELETE: KeyAccess = KeyAccess::RW.or(KeyAccess::DELETE);
 const READS: Flags = READ.or(Flags::BLOCKING).or(Flags::MOVABLEKEYS).or(Flags::BARRIER);
 const READS_FOR_GROUP: Flags = WRITE.or(Flags::BLOCKING).or(Flags::MOVABLEKEYS).or(Flags::BARRIER);
 
-const BY_IDS: &str = "O(1) a given ID.";
+const BY_IDS: &str = "O(1) per ID.";
 const BY_RETURNED: &str = "O(N) where N is the number of returned entries.";
-const BY_PENDING: &str = "O(N) where N is the number of pending entries that go.";
-const BY_TRIMMED: &str = "O(N) where N is the number of trimmed entries; whole blocks go at once.";
+const BY_PENDING: &str = "O(N) where N is the number of pending entries removed.";
+const BY_TRIMMED: &str = "O(N) where N is the number of trimmed entries; whole blocks are removed at once.";
 
 pub const COMMANDS: &[Command] = &[
     command("xack", -4, stream::xack)
-        .about("5.0.0", BY_IDS, "Acknowledges entries, so that they are pending in a group no more.")
+        .about("5.0.0", BY_IDS, "Acknowledges entries, removing them from a group's pending list.")
         .syntax("key group id [id ...]")
         .flags(WRITE_FAST)
         .keys(&[first(RW_UPDATE)]),
@@ -43,13 +46,13 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RW_UPDATE).notes("Options may trim the stream, so this is more than an insertion.")])
         .tips(&[RANDOM]),
     command("xautoclaim", -6, stream::xautoclaim)
-        .about("6.2.0", "O(1) with a small COUNT.", "Gives a consumer entries that are pending with others for too long.")
+        .about("6.2.0", "O(1) with a small COUNT.", "Transfers pending entries that have been idle too long to a consumer.")
         .syntax("key group consumer min-idle-time start [COUNT count] [JUSTID]")
         .flags(WRITE_FAST)
         .keys(&[first(RW_DELETE)])
         .tips(&[RANDOM]),
     command("xclaim", -6, stream::xclaim)
-        .about("5.0.0", "O(log N) a given ID where N is the number of pending entries.", "Gives a consumer certain entries that are pending with others.")
+        .about("5.0.0", "O(log N) per ID where N is the number of pending entries.", "Transfers specific pending entries to a consumer.")
         .syntax("key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]")
         .flags(WRITE_FAST)
         .keys(&[first(RW_UPDATE)])
@@ -60,7 +63,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(RW_DELETE)]),
     command("xdelex", -5, stream::xdelex)
-        .about("8.2.0", BY_IDS, "Deletes entries, with a choice of what happens to those that groups refer to.")
+        .about("8.2.0", BY_IDS, "Deletes entries, with a policy for entries that groups still reference.")
         .syntax("key [KEEPREF | DELREF | ACKED] IDS <numids id [id ...]>")
         .flags(WRITE_FAST)
         .keys(&[first(RW_DELETE)]),
@@ -68,7 +71,7 @@ pub const COMMANDS: &[Command] = &[
         .about("5.0.0", BY_SUBCOMMAND, "Commands that manage consumer groups.")
         .subcommands(&[
             command("create", -5, stream::xgroup_create)
-                .about("5.0.0", CONSTANT, "Creates a group that reads on from an ID.")
+                .about("5.0.0", CONSTANT, "Creates a group that starts reading after an ID.")
                 .syntax("key group <id | $> [MKSTREAM] [ENTRIESREAD entriesread]")
                 .flags(WRITE_OOM)
                 .keys(&[KeySpec::one(2, RW_INSERT)]),
@@ -78,24 +81,24 @@ pub const COMMANDS: &[Command] = &[
                 .flags(WRITE_OOM)
                 .keys(&[KeySpec::one(2, RW_INSERT)]),
             command("delconsumer", 5, stream::xgroup_delconsumer)
-                .about("5.0.0", BY_PENDING, "Deletes a consumer and what is pending with it.")
+                .about("5.0.0", BY_PENDING, "Deletes a consumer and its pending entries.")
                 .syntax("key group consumer")
                 .flags(WRITE)
                 .keys(&[KeySpec::one(2, RW_DELETE)]),
             command("destroy", 4, stream::xgroup_destroy)
-                .about("5.0.0", BY_PENDING, "Deletes a group with its consumers and what is pending.")
+                .about("5.0.0", BY_PENDING, "Deletes a group with its consumers and pending entries.")
                 .syntax("key group")
                 .flags(WRITE)
                 .keys(&[KeySpec::one(2, RW_DELETE)]),
             command("setid", -5, stream::xgroup_setid)
-                .about("5.0.0", CONSTANT, "Sets the ID from which a group reads on.")
+                .about("5.0.0", CONSTANT, "Sets the last delivered ID of a group.")
                 .syntax("key group <id | $> [ENTRIESREAD entriesread]")
                 .flags(WRITE)
                 .keys(&[KeySpec::one(2, RW_UPDATE)]),
             help(Group::Stream, Handler::Data(stream::xgroup_help), "5.0.0").acl(Acl::STREAM),
         ]),
     container("xinfo")
-        .about("5.0.0", BY_SUBCOMMAND, "Commands that tell of streams, groups and consumers.")
+        .about("5.0.0", BY_SUBCOMMAND, "Commands that inspect streams, groups and consumers.")
         .subcommands(&[
             command("consumers", 4, stream::xinfo_consumers)
                 .about("5.0.0", "O(N) where N is the number of consumers.", "Lists the consumers of a group.")
@@ -121,7 +124,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO)]),
     command("xpending", -3, stream::xpending)
-        .about("5.0.0", "O(N) where N is the number of returned elements, or passed over for IDLE.", "Sums up or lists what is pending in a group.")
+        .about("5.0.0", "O(N) where N is the number of returned elements, or passed over for IDLE.", "Summarizes or lists the pending entries of a group.")
         .syntax("key group [[IDLE min-idle-time] start end count [consumer]]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
@@ -132,12 +135,12 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("xread", -4, stream::xread)
-        .about("5.0.0", BY_RETURNED, "Returns what streams have behind given IDs, or waits for something to come.")
+        .about("5.0.0", BY_RETURNED, "Returns the entries of streams after given IDs, or waits for new ones.")
         .syntax("[COUNT count] [BLOCK milliseconds] STREAMS <key [key ...] id [id ...]>")
         .flags(READS)
         .keys(&[streams(1, RO_ACCESS)]),
     command("xreadgroup", -7, stream::xreadgroup)
-        .about("5.0.0", BY_RETURNED, "Gives a consumer what is new to its group, or what is pending with it.")
+        .about("5.0.0", BY_RETURNED, "Delivers a group's new entries to a consumer, or returns its pending entries.")
         .syntax("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS <key [key ...] id [id ...]>")
         .flags(READS_FOR_GROUP)
         .keys(&[streams(4, RO_ACCESS.or(KeyAccess::CHANGED))]),
@@ -147,7 +150,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("xsetid", -3, stream::xsetid)
-        .about("5.0.0", CONSTANT, "Sets the ID that a stream counts as its last.")
+        .about("5.0.0", CONSTANT, "Sets the last ID of a stream.")
         .syntax("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),

@@ -1,3 +1,5 @@
+//! Command table entries for the string commands.
+
 use super::*;
 use crate::commands::{BeginSearch, Ctx, FindKeys, Outcome, string};
 use crate::resp::Args;
@@ -26,7 +28,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_ACCESS_UPDATE)]),
     command("delex", -2, string::delex)
-        .about("8.4.0", BY_LENGTH, "Deletes a key, if its string or the digest of that meets a condition.")
+        .about("8.4.0", BY_LENGTH, "Deletes a key, if its value or the value's digest meets a condition.")
         .syntax("key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest]")
         .flags(WRITE_FAST)
         .keys(&[first(KeyAccess::RW.or(KeyAccess::DELETE).or(KeyAccess::VARIABLE_FLAGS))]),
@@ -63,7 +65,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("getset", 3, string::getset)
-        .about("1.0.0", CONSTANT, "Sets a key to a string and returns what it held before.")
+        .about("1.0.0", CONSTANT, "Sets a key to a string and returns its previous value.")
         .syntax("key value")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_ACCESS_UPDATE)])

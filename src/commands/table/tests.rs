@@ -1,16 +1,16 @@
-//! The table beside what a Redis 7.0.15 said of the same commands.
+//! Compares the command table with the recorded COMMAND output of Redis 7.0.15.
 
 use super::*;
 use crate::commands::{BeginSearch, FindKeys};
 
 const RECORDED: &str = include_str!("redis-7.0.15.txt");
 
-/// What differs from Redis 7.0.15, because Redis 7.2 changed it: (command, column, ours).
+/// Differences from Redis 7.0.15 that Redis 7.2 introduced: (command, column, Basalt's value).
 const CHANGED: &[(&str, &str, &str)] = &[
-    // Asking for the keys of a command line of one word became possible, if pointless.
+    // These accept a command line of one word, although it has no keys.
     ("command|getkeys", "arity", "-3"),
     ("command|getkeysandflags", "arity", "-3"),
-    // These answer while the data set loads; the first three only in later versions.
+    // These are allowed while loading; the first three only in later versions.
     ("cluster|info", "flags", "loading,stale"),
     ("cluster|myid", "flags", "loading,stale"),
     ("cluster|nodes", "flags", "loading,stale"),
@@ -35,7 +35,7 @@ const CHANGED: &[(&str, &str, &str)] = &[
     ("wait", "categories", "slow,blocking,connection"),
     ("bzpopmax", "flags", "write,blocking,fast"),
     ("bzpopmin", "flags", "write,blocking,fast"),
-    // Valkey 8: as whatever may not be queued, they end the block that they are said in.
+    // Valkey 8: like any command that cannot be queued, these abort the transaction they are sent in.
     ("multi", "flags", "noscript,loading,stale,fast,no_multi,allow_busy"),
     ("watch", "flags", "noscript,loading,stale,fast,no_multi,allow_busy"),
     // Valkey 9: NO ONE.
@@ -46,7 +46,7 @@ const CHANGED: &[(&str, &str, &str)] = &[
     ("scan", "tips", "nondeterministic_output,request_policy:special,response_policy:special"),
 ];
 
-/// Commands that Redis 7.0.15 does not have, or does not tell of.
+/// Commands that Redis 7.0.15 does not have or does not list.
 const NEWER: &[&str] = &[
     "client|capa",
     "client|no-touch",
@@ -112,7 +112,7 @@ fn join<'a>(words: impl Iterator<Item = &'a str>) -> String {
     if words.is_empty() { "-".to_owned() } else { words.join(",") }
 }
 
-/// Where keys begin; of what has no place that could be named, nothing is asked.
+/// Formats the start position of a key specification. Unknown positions are not compared.
 fn place(begin: BeginSearch) -> String {
     match begin {
         BeginSearch::Index(index) => index.to_string(),
@@ -154,14 +154,14 @@ fn every() -> impl Iterator<Item = (String, &'static Command)> {
     })
 }
 
-/// Shard channels are no keys.
+/// Returns whether a command has no keys. Shard channels are not keys.
 fn has_no_keys(command: &Command) -> bool {
     command.keys.iter().all(|spec| spec.access.has(KeyAccess::NOT_KEY))
 }
 
 #[test]
 fn what_redis_says_of_the_same_commands() {
-    // What was recorded is no Sentinel.
+    // The recording comes from a data node, not a Sentinel.
     let of_nodes = every().filter(|(_, command)| command.group != Group::Sentinel);
     let mut missing: Vec<String> = of_nodes.map(|(name, _)| name).collect();
     let mut changes_seen = 0;
@@ -199,16 +199,16 @@ fn every_entry_is_complete() {
             assert!(sub.subcommands.is_empty(), "{name}");
             assert!(sub.arity.unsigned_abs() >= 2, "{name} {}", sub.name);
         }
-        // What COMMAND INFO says of keys behind an option is too little to find them by.
+        // The specification in COMMAND INFO is not sufficient to find keys that follow an option.
         let is_option = |spec: &KeySpec| matches!(spec.begin, BeginSearch::Keyword(..));
         assert!(command.keys.iter().all(|spec| !is_option(spec) || spec.parser.is_some()), "{name}");
         match command.handler {
             Handler::Container => assert!(!command.subcommands.is_empty() && command.arity == -2, "{name}"),
-            // A function over keys needs to be told where they are; HELP of a container with such functions has none.
+            // A data handler needs key specifications. The HELP of a container of data handlers has none.
             Handler::Data(_) => {
                 assert!(!command.keys.is_empty() || name.ends_with("|help") || name == "pfselftest", "{name}");
             }
-            // MIGRATE, WATCH and scripts name keys without being functions over them.
+            // MIGRATE, WATCH and scripts name keys but are not data handlers.
             Handler::Server(_) => {
                 assert!(
                     has_no_keys(command) || ["migrate", "watch"].contains(&&*name) || command.group == Group::Scripting,
@@ -238,7 +238,7 @@ fn order_within_a_pipeline() {
     }
     let waits = |command: &Command| !has_no_keys(command) && command.flags.has(Flags::BARRIER);
     let with_keys: Vec<String> = every().filter(|(_, command)| waits(command)).map(|(name, _)| name).collect();
-    // Those that may wait or need keys that they do not name, which the replies of earlier ones must not overtake.
+    // Commands that may block or need undeclared keys. They must stay in order with the replies to earlier commands.
     let expected = [
         &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin", "xread", "xreadgroup"]
             [..],

@@ -1,6 +1,8 @@
+//! Command table entries for the transaction commands.
+
 use super::*;
 
-/// What has to do with blocks, and is not queued in one.
+/// Returns a transaction control command, which is not queued inside MULTI.
 const fn command(name: &'static str, arity: i16, server: Server) -> Command {
     Command::new(name, arity, Group::Transactions, Handler::Server(server)).flags(NOT_QUEUED)
 }
@@ -14,14 +16,14 @@ pub const COMMANDS: &[Command] = &[
         "Drops the commands that were queued since MULTI.",
     ),
     Command::new("exec", 1, Group::Transactions, Handler::Server(Server::Exec))
-        .about("1.2.0", "That of the queued commands.", "Runs the commands that were queued since MULTI, as one.")
+        .about("1.2.0", "Depends on the queued commands.", "Runs the commands that were queued since MULTI, as one.")
         .flags(UNSCRIPTED.or(Flags::SKIP_SLOWLOG).or(Flags::BARRIER)),
     command("multi", 1, Server::Multi)
-        .about("1.2.0", CONSTANT, "Begins to queue commands for EXEC.")
+        .about("1.2.0", CONSTANT, "Starts queuing commands for EXEC.")
         .flags(NOT_QUEUED.or(Flags::NO_MULTI)),
     command("unwatch", 1, Server::Unwatch).about("2.2.0", CONSTANT, "Forgets the watched keys of the connection."),
     command("watch", -2, Server::Watch)
-        .about("2.2.0", "O(1) for each key.", "Lets the next EXEC run only if these keys have not changed until then.")
+        .about("2.2.0", "O(1) for each key.", "Makes the next EXEC conditional on these keys being unchanged.")
         .syntax("key [key ...]")
         .flags(NOT_QUEUED.or(Flags::NO_MULTI))
         .keys(&[KeySpec::range(1, -1, 1, RO)]),
