@@ -1,19 +1,21 @@
-//! How a command waits for a key: what the handlers of BLPOP, BZPOPMIN, XREAD BLOCK and their like say to whoever runs them.
+//! Blocking commands: the interface between handlers such as BLPOP, BZPOPMIN and XREAD BLOCK and the shard that runs
+//! them.
 //!
-//! Such a handler looks at its keys in turn ([`Ctx::candidates`]), takes what it finds, and otherwise says [`Ctx::block`] and returns without
-//! a reply. When one of the keys may have what it wants, it is called again for that key alone, with nobody else having seen the
-//! key in between. Its table entry has the flags BLOCKING and BARRIER.
+//! A blocking handler checks its keys in order ([`Ctx::candidates`]) and takes what it finds. If it finds nothing, it
+//! calls [`Ctx::block`] and returns without a reply. When one of the keys may be ready, the handler is called again for
+//! that key alone, before any other command sees the key. Its table entry has the flags BLOCKING and BARRIER.
 //!
-//! Arguments that stand for the state of things when the command was called (`$`) it replaces by what they stood for
+//! The handler replaces arguments that refer to the state at call time (`$`) with their resolved values
 //! ([`Ctx::call_again_with`]).
 //!
-//! Three things a handler may ask for beside that, with [`Ctx::block_for`]
-//! - *beside*: another key that it needs while it is served, on whatever core that is (the destination of BLMOVE). It is locked and at hand when
-//!   the handler is called again. While somebody else has it locked, the client keeps its place before all who wait behind it; only
-//!   commands that do not wait can take the value before it
-//! - *news*: what a key must have beyond the right type, so that thousands who read one stream are not all called for each entry
-//! - *wakes when gone*: it is called again, too, when the key is deleted, has expired or becomes another type (XREADGROUP, whose group is
-//!   gone then). It answers, as a rule with an error; if it blocks again, it goes on waiting at its place
+//! [`Ctx::block_for`] offers three more options:
+//! - *extra key*: another key that the command needs while it is served, on any shard (the destination of BLMOVE). That
+//!   key is locked and available when the handler is called again. While another transaction holds its lock, the client
+//!   keeps its position in the queue; only non-blocking commands can take the value first.
+//! - *wake condition*: a condition on a key beyond its type, so that each entry does not wake thousands of readers of
+//!   one stream.
+//! - *wake on delete*: the handler is also called again when the key is deleted, expires or changes type (XREADGROUP,
+//!   whose group is then gone). It normally replies with an error. If it blocks again, it keeps its position.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::types::long_double::LongDouble;
 use crate::types::numbers::{parse_f64, parse_i64};
 use crate::types::stream::{Id, Stream};
 
-/// What a client gets that has waited in vain, or may not wait.
+/// The reply to a client that timed out or is not allowed to block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AtTimeout {
     NullArray,
@@ -50,18 +52,19 @@ impl AtTimeout {
     }
 }
 
-/// What a key of the right type must have to be worth a call. It is looked at where the key is, so it costs no journey to who waits.
+/// The condition that a key of the right type must meet to wake a waiter. It is evaluated on the key's shard, so it
+/// costs no round trip to the waiter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum News {
     #[default]
     Anything,
-    /// An entry behind this ID.
+    /// The stream has an entry after this ID.
     After(Id),
-    /// An entry that nobody of this group has got, or no such group.
+    /// The stream has an entry not yet delivered to this group, or the group does not exist.
     ForGroup(Arc<[u8]>),
 }
 
-/// A value as those see it who wait for news of it.
+/// The view of a value against which a [`WakeCondition`] is evaluated.
 pub enum Seen<'a> {
     Stream { stream: &'a Stream, last: Option<Id> },
     Other,
@@ -91,18 +94,18 @@ impl News {
 /// What a blocked command waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// The arguments that name the keys.
+    /// Indices of the key arguments.
     pub keys: Range<usize>,
     /// Values of other types do not end the wait.
     pub kind: Kind,
-    /// By key; anything where there is none.
+    /// The wake condition of each key. A key without an entry uses [`WakeCondition::Anything`].
     pub news: Vec<News>,
-    /// Unix time in milliseconds; `None`: for ever.
+    /// The deadline as Unix time in milliseconds, or `None` to wait forever.
     pub until_ms: Option<u64>,
     pub at_timeout: AtTimeout,
-    /// The argument that names another key, which the command needs while it is served.
+    /// Index of the argument that names another key, which the command needs while it is served.
     pub beside: Option<usize>,
-    /// That a key goes, or comes to hold another type, ends the wait as well.
+    /// Whether deleting a key or changing its type also ends the wait.
     pub wakes_when_gone: bool,
 }
 
@@ -124,19 +127,19 @@ impl Block {
     }
 }
 
-/// Between a handler that may wait and who runs it.
+/// The state exchanged between a blocking handler and the shard that runs it.
 #[derive(Default)]
 pub struct Blocking {
-    /// The argument that names the key it is called again for.
+    /// Index of the key argument that the handler is being called again for.
     pub serves: Option<usize>,
-    /// Set by the handler: it has found nothing.
+    /// Set by the handler when it found nothing and wants to block.
     pub block: Option<Block>,
-    /// Set by the handler, too: the arguments to call it again with, if not those it had.
+    /// Set by the handler: the arguments for the next call, if they differ from the original ones.
     pub again: Option<OwnedArgs>,
 }
 
 impl Ctx<'_> {
-    /// Which of the arguments `keys` to look at: all, or the one that became ready.
+    /// Returns the key arguments to check: all of `keys`, or only the key that became ready.
     pub fn candidates(&self, keys: Range<usize>) -> Range<usize> {
         match self.blocking.as_ref().and_then(|blocking| blocking.serves) {
             Some(key) => key..key + 1,
@@ -144,13 +147,13 @@ impl Ctx<'_> {
         }
     }
 
-    /// Lets the client wait until one of the keys holds a value of this kind. Where a client must not wait (MULTI, scripts), it has waited in vain
-    /// at once.
+    /// Blocks the client until one of the keys holds a value of this kind. Where blocking is not allowed (MULTI,
+    /// scripts), writes the timeout reply immediately.
     pub fn block(&mut self, keys: Range<usize>, kind: Kind, until_ms: Option<u64>, at_timeout: AtTimeout) {
         self.block_for(Block::on(keys, kind, until_ms, at_timeout));
     }
 
-    /// The same in full.
+    /// Like [`Ctx::block`], with all the options of [`Block`].
     pub fn block_for(&mut self, block: Block) {
         match &mut self.blocking {
             Some(blocking) => blocking.block = Some(block),
@@ -160,7 +163,8 @@ impl Ctx<'_> {
 }
 
 impl Ctx<'_> {
-    /// Of a command that has said [`Ctx::block`]: the arguments to call it again with. The keys stay where they are.
+    /// Sets the arguments for the next call of a command that called [`Ctx::block`]. The keys must keep their
+    /// positions.
     pub fn call_again_with(&mut self, args: OwnedArgs) {
         if let Some(blocking) = &mut self.blocking {
             blocking.again = Some(args);
@@ -171,11 +175,12 @@ impl Ctx<'_> {
 const NEGATIVE: Error = Error::text("ERR timeout is negative");
 const OUT_OF_RANGE: Error = Error::text("ERR timeout is out of range");
 
-/// A timeout in seconds, decimals allowed, as the time it ends. 0 is for ever.
+/// Parses a timeout in seconds, decimals allowed, into a deadline. A timeout of 0 means no deadline.
 pub fn until_of_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
     const NOT_A_FLOAT: Error = Error::text("ERR timeout is not a float or out of range");
     let Some(seconds) = parse_f64(arg) else {
-        // Redis reads a long double: what is a number there, and no double, is far too long, or as good as nothing.
+        // Redis parses a long double. A value that is a valid long double but not a valid double is either far too
+        // large or nearly zero.
         return match LongDouble::parse(arg) {
             None => Err(NOT_A_FLOAT),
             Some(_) if arg.starts_with(b"-") => Err(NEGATIVE),
@@ -189,7 +194,7 @@ pub fn until_of_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
     until(ms as i64, now_ms)
 }
 
-/// A timeout in milliseconds, likewise.
+/// Parses a timeout in milliseconds into a deadline. A timeout of 0 means no deadline.
 pub fn until_of_millis(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
     let ms = parse_i64(arg).ok_or(Error::text("ERR timeout is not an integer or out of range"))?;
     until(ms, now_ms)

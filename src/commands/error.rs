@@ -1,4 +1,4 @@
-//! What a command can answer instead of a result. The texts are Redis's, byte for byte: clients match on them.
+//! Error replies of commands. The texts match Redis's byte for byte, because clients match on them.
 
 use std::borrow::Cow;
 
@@ -15,22 +15,22 @@ pub enum Error {
     NoSuchKey,
     OutOfRange,
     OutOfMemory,
-    /// Any other text, with its code (`ERR ...`). Bytes, as it may repeat what a client sent.
+    /// Any other text, including its code (`ERR ...`). Stored as bytes because it may echo client input.
     Text(Cow<'static, [u8]>),
 }
 
 impl Error {
-    /// The error with this fixed text, code included.
+    /// Creates an error from a static text that includes the error code.
     pub const fn text(text: &'static str) -> Error {
         Error::Text(Cow::Borrowed(text.as_bytes()))
     }
 
-    /// The error with this composed text, code included.
+    /// Creates an error from an owned text that includes the error code.
     pub fn with(text: impl Into<Vec<u8>>) -> Error {
         Error::Text(Cow::Owned(text.into()))
     }
 
-    /// The error with the text made of these pieces, code included.
+    /// Creates an error by concatenating `pieces`, which include the error code.
     pub fn concat(pieces: &[&[u8]]) -> Error {
         Error::with(pieces.concat())
     }
@@ -45,14 +45,14 @@ impl Error {
         Error::with(format!("ERR wrong number of arguments for '{name}' command"))
     }
 
-    /// A subcommand with a number of arguments that its arity lets through but its syntax does not.
+    /// Returns the error for a subcommand whose argument count passes the arity check but not its syntax.
     pub fn subcommand_syntax(args: &Args<'_>) -> Error {
         let container = c_string(args.get(0)).to_ascii_uppercase();
         let what: &[u8] = b"ERR unknown subcommand or wrong number of arguments for '";
         Error::concat(&[what, clipped(args.get(1)), b"'. Try ", &container, b" HELP."])
     }
 
-    /// The reply text without its leading `-`.
+    /// Returns the reply text without its leading `-`.
     pub fn message(&self) -> &[u8] {
         match self {
             Error::WrongType => b"WRONGTYPE Operation against a key holding the wrong kind of value",
@@ -67,7 +67,7 @@ impl Error {
     }
 }
 
-/// The text of an error, as people read it.
+/// Formats the error text as lossy UTF-8.
 impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&String::from_utf8_lossy(self.message()))
@@ -80,18 +80,18 @@ impl From<WrongType> for Error {
     }
 }
 
-/// What a command handler returns: its reply is written, or this error is the reply.
+/// The result of a command handler: `Ok` if it wrote its reply, or the error to send as the reply.
 pub type Outcome = Result<(), Error>;
 
-/// How much of a word that it does not know an error repeats, and of the words behind it.
+/// Maximum bytes that an error echoes of an unknown word, and of the arguments after it.
 pub const ERROR_TEXT_BYTES: usize = 128;
 
-/// `arg` as C reads it: up to its first zero byte.
+/// Truncates `arg` at its first NUL byte, as C would.
 pub fn c_string(arg: &[u8]) -> &[u8] {
     arg.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
-/// The part of a word that an error repeats.
+/// Returns the prefix of `word` that an error echoes.
 pub fn clipped(word: &[u8]) -> &[u8] {
     let text = c_string(word);
     &text[..text.len().min(ERROR_TEXT_BYTES)]

@@ -1,8 +1,8 @@
-//! Replies of redis-server 7.0.15, recorded, and what Basalt replies to the same commands.
+//! Tests that compare Basalt's replies with recorded replies of redis-server 7.0.15.
 //!
-//! Each session starts on an empty keyspace. Only what does not depend on the time of day is in here, and nothing in which
-//! Redis 7.2 differs from 7.0. To compare the table itself with a Redis:
-//! `REDIS_ADDR=127.0.0.1:6379 cargo test --lib expectations -- --ignored`, which **empties all databases of that Redis**.
+//! Each session starts with an empty keyspace. The sessions exclude replies that depend on the current time or differ
+//! between Redis 7.0 and 7.2. To check the recordings against a live Redis, run `REDIS_ADDR=127.0.0.1:6379 cargo test
+//! --lib expectations -- --ignored`, which **empties all databases of that Redis**.
 
 mod sessions;
 
@@ -19,7 +19,7 @@ use crate::types::quote::split_quoted;
 struct Session {
     name: &'static str,
     proto: Proto,
-    /// Command and reply; `select` chooses the database of what follows.
+    /// Pairs of command and reply. `select` chooses the database for the following steps.
     steps: &'static [(&'static str, &'static [u8])],
 }
 
@@ -62,7 +62,7 @@ fn recorded_replies_are_still_those_of_redis() {
         redis.read_exact(&mut ok).unwrap();
         if session.proto == Proto::Resp3 {
             send(&mut redis, "hello 3");
-            // Its reply has no recorded length: what follows it is found by an ECHO.
+            // The length of HELLO's reply is not recorded, so an ECHO marks its end.
             send(&mut redis, "echo end-of-hello");
             read_until(&mut redis, b"$12\r\nend-of-hello\r\n");
         }

@@ -1,6 +1,7 @@
-//! Arguments and replies that the expiry commands of hash fields and of set members share. "Field" stands for both.
+//! Arguments and replies shared by the expiry commands for hash fields and set members. "Field" means either.
 //!
-//! Options may also follow the fields: Redis 8 accepts that, and propagates them where its client put them.
+//! Options may also follow the fields. Redis 8 accepts that, and propagates them in the position where its client put
+//! them.
 
 use super::Error;
 use super::error::c_string;
@@ -8,22 +9,23 @@ use super::options::{TimeForm, int, keyword};
 use crate::resp::Args;
 use crate::types::hash::MOST_EXPIRE_AT_MS;
 
-/// What is answered of a field: it is not there.
+/// Per-field reply: the field does not exist.
 pub const NO_FIELD: i64 = -2;
-/// It does not expire.
+/// Per-field reply: the field has no expiry.
 pub const NO_EXPIRY: i64 = -1;
 pub const CONDITION_NOT_MET: i64 = 0;
 pub const DONE: i64 = 1;
-/// The time was past: the field is gone.
+/// Per-field reply: the time was in the past, so the field was deleted.
 pub const DELETED: i64 = 2;
 
-/// The words in which the commands of hashes and of sets differ.
+/// The keywords that differ between the hash commands and the set commands.
 pub struct Family {
-    /// What introduces the list of fields, in lower case.
+    /// The keyword that introduces the field list, in lower case.
     keyword: &'static str,
-    /// The name of their number in an error of HEXPIRE.
+    /// The name of the field count in HEXPIRE's error text.
     count_name: &'static str,
-    /// The command that adds fields with an expiry, the arguments that it has for each, and its two conditions.
+    /// The command that adds fields with an expiry. The next three fields are its number of arguments per field and its
+    /// two conditions.
     add_command: &'static str,
     add_width: usize,
     if_all: &'static str,
@@ -48,14 +50,14 @@ pub const MEMBERS: Family = Family {
 };
 
 impl Family {
-    /// The index of the first field after `FIELDS numfields` at argument `at`. The fields end the command.
+    /// Returns the index of the first field after `FIELDS numfields` at argument `at`. The fields must end the command.
     pub fn first(&self, args: &Args<'_>, at: usize) -> Result<usize, Error> {
         let not_positive = || Error::with(format!("ERR Number of {} must be a positive integer", self.keyword));
         let count = self.count(args, at)?.ok_or_else(not_positive)?;
         if at + 2 + count == args.len() { Ok(at + 2) } else { Err(self.wrong_count()) }
     }
 
-    /// The number in `FIELDS numfields` at argument `at`, if it is a positive one.
+    /// Returns the number in `FIELDS numfields` at argument `at`, if it is positive.
     fn count(&self, args: &Args<'_>, at: usize) -> Result<Option<usize>, Error> {
         if at >= args.len() || !args.is(at, self.keyword) {
             let word = self.keyword.to_ascii_uppercase();
@@ -69,7 +71,7 @@ impl Family {
     }
 }
 
-/// A time of a field: Unix time in milliseconds.
+/// Parses a field's expiry into Unix milliseconds.
 pub fn field_time(form: TimeForm, amount: &[u8], now_ms: u64, command: &str) -> Result<u64, Error> {
     let amount = int(amount)?;
     if amount < 0 {
@@ -79,7 +81,7 @@ pub fn field_time(form: TimeForm, amount: &[u8], now_ms: u64, command: &str) -> 
     at_ms.ok_or_else(|| Error::invalid_expire(command))
 }
 
-/// Which expiry a field must have for the new one to take its place.
+/// The condition on a field's current expiry for replacing it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Nx,
@@ -95,7 +97,7 @@ impl Condition {
         keyword(word, &WORDS)
     }
 
-    /// No expiry counts as the latest there is.
+    /// Evaluates the condition. A missing expiry counts as infinitely late.
     fn holds(self, old_ms: Option<u64>, new_ms: u64) -> bool {
         match (self, old_ms) {
             (Condition::Nx, old_ms) => old_ms.is_none(),
@@ -128,7 +130,7 @@ impl<'a> ExpireOptions<'a> {
         Ok(options)
     }
 
-    /// Takes in a word if it is a condition that agrees with the earlier ones.
+    /// Accepts `word` if it is a condition that is compatible with the earlier ones.
     fn take_condition(&mut self, word: &[u8]) -> bool {
         use Condition::{Gt, Lt, Xx};
         let Some(new) = Condition::from_word(word) else { return false };
@@ -144,13 +146,13 @@ impl<'a> ExpireOptions<'a> {
         self.args.iter_from(self.first).take(self.count)
     }
 
-    /// Whether the new expiry replaces the old one.
+    /// Returns whether the new expiry replaces the old one.
     pub fn allow(&self, old_ms: Option<u64>, new_ms: u64) -> bool {
         self.conditions.iter().flatten().all(|condition| condition.holds(old_ms, new_ms))
     }
 }
 
-/// What becomes of the expiries of the fields that HSETEX and SADDEX name.
+/// How HSETEX and SADDEX change the expiries of their fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Lifetime {
     Unsaid,
@@ -161,10 +163,10 @@ pub enum Lifetime {
 /// The arguments of HSETEX and SADDEX.
 pub struct AddOptions<'a> {
     args: Args<'a>,
-    /// FXX: all fields have to exist; FNX: none may.
+    /// `Some(true)` for FXX (all fields must exist), `Some(false)` for FNX (none may exist).
     must_exist: Option<bool>,
     pub lifetime: Lifetime,
-    /// The arguments that are fields, and their values, if they have any.
+    /// Index of the first field. `len` counts the field and value arguments, `width` the arguments per field.
     first: usize,
     len: usize,
     width: usize,
@@ -182,7 +184,7 @@ impl<'a> AddOptions<'a> {
         if options.len > 0 && i == args.len() { Ok(options) } else { Err(Error::arity(family.add_command)) }
     }
 
-    /// Takes in the option at argument `i`; how many arguments it claims.
+    /// Parses the option at argument `i`. Returns the number of arguments it consumes.
     fn take(&mut self, i: usize, family: &Family, now_ms: u64) -> Result<usize, Error> {
         let Family { keyword, add_command, if_all, if_none, .. } = *family;
         let args = self.args;
@@ -215,7 +217,7 @@ impl<'a> AddOptions<'a> {
         }
     }
 
-    /// The fields, each followed by its value if it has one.
+    /// Returns the fields, each followed by its value if it has one.
     pub fn data(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.args.iter_from(self.first).take(self.len)
     }
@@ -224,7 +226,7 @@ impl<'a> AddOptions<'a> {
         self.data().step_by(self.width)
     }
 
-    /// Whether the condition holds.
+    /// Returns whether the existence condition holds.
     pub fn allow(&self, exists: impl Fn(&[u8]) -> bool) -> bool {
         self.must_exist.is_none_or(|wanted| self.fields().all(|field| exists(field) == wanted))
     }

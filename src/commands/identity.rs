@@ -1,12 +1,13 @@
-//! What clients are told that they are talking to.
+//! The server version and mode reported to clients.
 
-/// The version that clients are to take for granted; some gate features on it.
+/// The Redis version reported to clients. Some clients gate features on it.
 pub const REDIS_VERSION: &str = "7.4.6";
 
-/// The version in `REPLCONF version`. Only Valkey reads it, and takes anything after 7.2 for a Valkey 8 that applies `CLUSTER SETSLOT` from its stream.
+/// The version in `REPLCONF version`. Only Valkey reads it. It treats any version after 7.2 as a Valkey 8 that applies
+/// `CLUSTER SETSLOT` from its stream.
 pub const REPLICA_VERSION: &str = "7.2.4";
 
-/// What kind of node clients are told they are talking to.
+/// The server mode reported to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     #[default]
@@ -16,7 +17,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// As INFO and HELLO name it.
+    /// Returns the name used by INFO and HELLO.
     pub fn name(self) -> &'static str {
         match self {
             Mode::Standalone => "standalone",

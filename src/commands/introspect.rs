@@ -1,9 +1,9 @@
-//! COMMAND and the HELP of every container: what the server tells of its own commands.
+//! Command introspection: COMMAND, and the HELP subcommand of every container.
 //!
-//! All of it is read from the command table. The shapes are those of Redis 7.2 in both protocols; `history` and the `since` of
-//! single arguments, which are the history of Redis, are left out.
+//! All data comes from the command table. The reply shapes match Redis 7.2 in both protocols. `history` and the
+//! per-argument `since` are omitted, because they describe Redis's own history.
 //!
-//! Knows the table and the reply writer, nothing of connections.
+//! Knows the table and the reply writer, but nothing about connections.
 
 use super::keys;
 use super::lookup::{CommandId, Commands};
@@ -13,7 +13,7 @@ use super::{Error, Outcome};
 use crate::resp::{Args, Writer};
 use crate::types::glob::{self, Case};
 
-/// Executes COMMAND or one of its subcommands; `id` is what [`Commands::resolve`] found for `args`.
+/// Executes COMMAND or one of its subcommands. `id` is the result of [`Commands::resolve`] for `args`.
 pub fn execute(commands: &Commands, id: CommandId, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
     match commands.get(id).name {
         "count" => out.int(commands.named().len() as i64),
@@ -65,9 +65,9 @@ fn docs(commands: &Commands, args: &Args<'_>, out: &mut Writer<'_>) {
 
 enum Filter<'a> {
     None,
-    /// There are no modules, so none of their commands.
+    /// Matches nothing, because there are no modules.
     Module,
-    /// `None`: no such category, no command in it.
+    /// `None` is an unknown category, which matches nothing.
     Category(Option<Acl>),
     Pattern(&'a [u8]),
 }
@@ -151,7 +151,7 @@ fn get_keys(commands: &Commands, args: &Args<'_>, detail: Detail, out: &mut Writ
     Ok(())
 }
 
-/// A set of status replies.
+/// Writes a set of simple strings.
 fn write_names<'n>(names: impl Iterator<Item = &'n str>, out: &mut Writer<'_>) {
     let names: Vec<&str> = names.collect();
     out.set(names.len());
@@ -314,7 +314,7 @@ fn write_argument(argument: &Argument, out: &mut Writer<'_>) {
     }
 }
 
-/// The HELP of a container, in Redis's form: a line that names the container, two a subcommand, HELP last.
+/// Returns the HELP of a container in Redis's format: a heading line, then two lines per subcommand, with HELP last.
 pub fn help(container: &Command) -> Vec<String> {
     let name = container.name.to_ascii_uppercase();
     let mut lines = vec![format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
@@ -342,7 +342,7 @@ mod tests {
     use super::*;
     use crate::resp::{Out, OwnedArgs, Proto};
 
-    /// The reply to a COMMAND, line breaks as spaces.
+    /// Returns the reply to a COMMAND call, with line breaks as spaces.
     fn ask_of(commands: &Commands, line: &str, proto: Proto) -> String {
         let args: OwnedArgs = line.split(' ').collect();
         let args = args.args();
@@ -416,7 +416,7 @@ mod tests {
         assert_eq!(ask3("command docs nosuch"), "%0");
     }
 
-    /// A name that is asked for again and again takes room also without its strings.
+    /// Repeating a name many times counts against the reply limit, even without its strings.
     #[test]
     fn a_reply_without_room_ends() {
         let commands = Commands::new();

@@ -1,20 +1,20 @@
-//! Which arguments of a command are keys.
+//! Key extraction: finds which arguments of a command are keys.
 //!
-//! Everything comes from the key specifications of the command table and nothing is allocated. Routing asks [`single_key`]
-//! or [`for_each_key`]; COMMAND GETKEYSANDFLAGS also asks what is done to each key.
+//! It relies only on the key specifications in the command table and does not allocate. Routing uses [`single_key`] or
+//! [`for_each_key`]; COMMAND GETKEYSANDFLAGS also needs the access flags of each key.
 //!
-//! A handler may touch the keys found here and no others: they are the ones that are locked, and fetched where they are on other cores. So keys
-//! behind options are found by the function that the handler itself finds them with ([`KeySpec::parser`]).
+//! A handler may touch only the keys found here, because only these are locked and fetched from other shards. So keys
+//! that follow an option are found by the same function that the handler uses ([`KeySpec::parser`]).
 //!
-//! The number of arguments must have been checked ([`Command::takes`]); a count or a range that does not fit the arguments
-//! all the same is an error, never a panic.
+//! The argument count must already be checked ([`Command::accepts_arg_count`]). A key count or range that still does
+//! not fit the arguments is an error, never a panic.
 
 use super::spec::{BeginSearch, Command, FindKeys, KeyAccess, KeySpec};
 use super::string::Comparison;
 use crate::resp::Args;
 use crate::types::numbers::parse_u64;
 
-/// A specification and the arguments do not go together, such as a key count that is no number.
+/// The arguments do not match a key specification, for example because a key count is not a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidKeys;
 
@@ -27,23 +27,24 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    /// A single key.
+    /// Returns the range of a single key.
     pub fn one(index: usize) -> KeyRange {
         KeyRange { first: index, last: index, step: 1 }
     }
 
-    /// Neighbours, `None` if there are none.
+    /// Returns a range of consecutive keys, or `None` if `keys` is empty.
     pub fn row(keys: std::ops::Range<usize>) -> Option<KeyRange> {
         (!keys.is_empty()).then(|| KeyRange { first: keys.start, last: keys.end - 1, step: 1 })
     }
 
-    /// The argument indices, ascending.
+    /// Returns the argument indices in ascending order.
     pub fn indices(self) -> impl Iterator<Item = usize> {
         (self.first..=self.last).step_by(self.step)
     }
 }
 
-/// The index of the command's key, when each of its calls has exactly one, at a fixed place: the routing of most commands.
+/// Returns the index of the command's key if every call has exactly one key at a fixed position. Most commands are
+/// routed this way.
 #[inline]
 pub const fn single_key(command: &Command) -> Option<u8> {
     match command.keys {
@@ -56,7 +57,8 @@ pub const fn single_key(command: &Command) -> Option<u8> {
     }
 }
 
-/// The keys that `spec` names; `None` when its option does not occur, its count is zero, or what it names are no keys.
+/// Returns the keys that `spec` names. Returns `None` if its option is absent, its count is zero, or its arguments are
+/// not keys.
 pub fn key_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
     if spec.access.has(KeyAccess::NOT_KEY) { Ok(None) } else { named_range(spec, args) }
 }
@@ -69,7 +71,7 @@ fn named_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, Inva
         (None, BeginSearch::Keyword(..) | BeginSearch::Unknown) => return Ok(None),
     };
     let (first, last, step) = match spec.find {
-        // Further keys that a command may do without (PFMERGE).
+        // The trailing keys are optional (PFMERGE).
         FindKeys::Range { last: -1, .. } if begin == args.len() => return Ok(None),
         FindKeys::Range { last, step, .. } => (begin, range_end(begin, last, args.len())?, step),
         FindKeys::Counted { count, first, step } => {
@@ -97,7 +99,7 @@ fn key_count(index: usize, args: &Args<'_>) -> Result<usize, InvalidKeys> {
     usize::try_from(count).map_err(|_| InvalidKeys)
 }
 
-/// All keys of a command as (argument index, what is done to it), in the order of the specifications.
+/// Returns all keys of a command as (argument index, access flags), in the order of the specifications.
 pub fn keys<'a>(command: &'a Command, args: &Args<'a>) -> Result<Keys<'a>, InvalidKeys> {
     for spec in command.keys {
         key_range(spec, args)?;
@@ -105,7 +107,7 @@ pub fn keys<'a>(command: &'a Command, args: &Args<'a>) -> Result<Keys<'a>, Inval
     Ok(Keys { command, args: *args, next_spec: 0, current: None })
 }
 
-/// Calls `f` with the argument index of each key; of no key behind a specification that is invalid.
+/// Calls `f` with the argument index of each key. Stops at the first specification that the arguments do not match.
 #[inline]
 pub fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut(usize)) -> Result<(), InvalidKeys> {
     for spec in command.keys {
@@ -116,24 +118,24 @@ pub fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut(usize)
     Ok(())
 }
 
-/// Calls `f` with the index of each argument by whose slot a cluster routes the command: keys, shard channels and cursors. Invalid arguments are
-/// the handler's to refuse.
+/// Calls `f` with the index of each argument whose slot routes the command in a cluster: keys, shard channels and
+/// cursors. Invalid arguments are left for the handler to reject.
 #[inline]
 pub fn for_each_routed(command: &Command, args: &Args<'_>, f: impl FnMut(usize)) {
-    // Its first cursor names no slot yet.
+    // The initial cursor does not identify a slot.
     if command.name == "clusterscan" && args.is(1, "0") {
         return;
     }
     command.keys.iter().filter_map(|spec| named_range(spec, args).ok()?).flat_map(KeyRange::indices).for_each(f);
 }
 
-/// What [`keys`] returns.
+/// The iterator returned by [`keys`].
 #[derive(Clone)]
 pub struct Keys<'a> {
     command: &'a Command,
     args: Args<'a>,
     next_spec: usize,
-    /// What is left of the current specification: its range, from the next key on.
+    /// The remaining keys of the current specification, and their access flags.
     current: Option<(KeyRange, KeyAccess)>,
 }
 
@@ -159,7 +161,7 @@ impl Iterator for Keys<'_> {
     }
 }
 
-/// What this very call does to the keys of `spec`.
+/// Returns the access flags of `spec`'s keys for these specific arguments.
 fn access(command: &Command, spec: &KeySpec, args: &Args<'_>) -> KeyAccess {
     let reads = KeyAccess::RO.or(KeyAccess::ACCESS);
     let overwrites = KeyAccess::OW.or(KeyAccess::UPDATE);
@@ -180,14 +182,14 @@ fn access(command: &Command, spec: &KeySpec, args: &Args<'_>) -> KeyAccess {
     }
 }
 
-/// Whether all operations of a BITFIELD are well-formed GETs. Anything doubtful counts as a write.
+/// Returns whether all operations of a BITFIELD are well-formed GETs. Anything doubtful counts as a write.
 fn bitfield_only_reads(args: &Args<'_>) -> bool {
     let mut i = 2;
     while i < args.len() {
-        let behind = args.len() - i - 1;
-        if args.is(i, "get") && behind >= 2 {
+        let remaining = args.len() - i - 1;
+        if args.is(i, "get") && remaining >= 2 {
             i += 3;
-        } else if args.is(i, "overflow") && behind >= 1 {
+        } else if args.is(i, "overflow") && remaining >= 1 {
             i += 2;
         } else {
             return false;
@@ -207,7 +209,7 @@ mod tests {
         line.split_whitespace().collect()
     }
 
-    /// The keys of a call, as `index:flags`.
+    /// Returns the keys of a call as `index:flags`.
     fn found(line: &str) -> Vec<String> {
         let args = owned(line);
         let (_, command) = Commands::new().resolve(&args.args()).expect(line);
@@ -286,7 +288,7 @@ mod tests {
         }
     }
 
-    /// A word that names an option may as well be a key, a member or a group.
+    /// A key, member or group may have the same name as an option.
     #[test]
     fn keys_behind_options() {
         for (line, keys) in [

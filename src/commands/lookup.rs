@@ -1,11 +1,13 @@
-//! Finding a command by its name, at the pace of the hot path.
+//! Fast lookup of commands by name.
 //!
-//! Each command and subcommand has a dense [`CommandId`], the same in every [`Commands`] of a process: statistics are arrays
-//! indexed by it. The subcommands of a command have the ids right behind its own. Names are found in an open-addressing table whose slots hold the whole name, folded to lower case, in two
-//! words: a lookup is two loads of the name, a multiplication and, almost always, one comparison. Names over 16 bytes, which only
-//! `rename-command` can make, are compared one by one.
+//! Each command and subcommand has a dense [`CommandId`], which is the same in every [`Commands`] of a process and
+//! indexes the statistics arrays. The ids of a command's subcommands directly follow its own.
 //!
-//! `rename-command` changes under which name a command is found, nothing else: its id and its full name stay.
+//! Names are stored in an open-addressing table whose slots hold the whole lower-case name in two words. A lookup takes
+//! two loads of the name, a multiplication and almost always one comparison. Names over 16 bytes, which only
+//! `rename-command` can create, are searched linearly.
+//!
+//! `rename-command` only changes the name under which a command is found. Its id and full name stay the same.
 
 use super::error::{ERROR_TEXT_BYTES, c_string, clipped};
 use super::secrets::Shown;
@@ -22,7 +24,7 @@ impl CommandId {
     }
 }
 
-/// Why a `rename-command` is refused; the texts are Redis's.
+/// The reason for rejecting a `rename-command`. The texts are Redis's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenameError {
     NoSuchCommand,
@@ -40,7 +42,7 @@ impl std::fmt::Display for RenameError {
 
 impl std::error::Error for RenameError {}
 
-/// The commands of a Sentinel, as with Redis and Valkey.
+/// The commands available in Sentinel mode, as in Redis and Valkey.
 const OF_SENTINEL: [&str; 17] = [
     "acl",
     "auth",
@@ -61,23 +63,23 @@ const OF_SENTINEL: [&str; 17] = [
     "unsubscribe",
 ];
 
-/// Subcommands of these that a Sentinel has not.
+/// Subcommands of [`SENTINEL_COMMANDS`] that are unavailable in Sentinel mode.
 const NOT_OF_SENTINEL: [&str; 1] = ["client|no-touch"];
 
 struct Entry {
     command: &'static Command,
-    /// `get`, `client|list`.
+    /// For example `get` or `client|list`.
     full_name: Box<str>,
-    /// The container of a subcommand; any other command is its own.
+    /// The id of a subcommand's container. For a top-level command, its own id.
     container: u16,
-    /// A subcommand that this server has not.
+    /// Whether this is a subcommand that is unavailable on this server.
     is_absent: bool,
 }
 
-/// The commands as one server knows them.
+/// The command registry of one server.
 pub struct Commands {
     entries: Vec<Entry>,
-    /// The names in force, lower case, sorted, with the command each means.
+    /// The active names, in lower case and sorted, each with its command.
     names: Vec<(Box<[u8]>, CommandId)>,
     index: NameIndex,
 }
@@ -89,7 +91,7 @@ impl Default for Commands {
 }
 
 impl Commands {
-    /// The whole table, nothing renamed.
+    /// Returns all commands of the table under their original names.
     pub fn new() -> Commands {
         let mut entries = Vec::new();
         let mut names: Vec<(Box<[u8]>, CommandId)> = Vec::new();
@@ -107,12 +109,12 @@ impl Commands {
         Commands { entries, names, index }
     }
 
-    /// What a node knows: everything but the command of a Sentinel.
+    /// Returns the commands of a data node: all except SENTINEL.
     pub fn of_node() -> Commands {
         Commands::new().only(|command| command.group != Group::Sentinel)
     }
 
-    /// What a Sentinel knows.
+    /// Returns the commands of a Sentinel.
     pub fn of_sentinel() -> Commands {
         let mut commands = Commands::new().only(|command| OF_SENTINEL.contains(&command.name));
         for entry in &mut commands.entries {
@@ -121,15 +123,15 @@ impl Commands {
         commands
     }
 
-    /// The same commands, of which only some have a name.
+    /// Removes the names of the commands that `has_name` rejects. All ids stay valid.
     fn only(mut self, has_name: impl Fn(&Command) -> bool) -> Commands {
         self.names.retain(|(_, id)| has_name(self.entries[id.index()].command));
         self.index = NameIndex::new(&self.names);
         self
     }
 
-    /// What `rename-command old new` asks for; an empty `new` disables the command. Renames apply one after the other, so
-    /// `old` is a name as it is now.
+    /// Applies `rename-command old new`. An empty `new` disables the command. Renames apply in order, so `old` is the
+    /// current name.
     pub fn rename(&mut self, old: &[u8], new: &[u8]) -> Result<(), RenameError> {
         let id = self.find(old).ok_or(RenameError::NoSuchCommand)?;
         let old = old.to_ascii_lowercase();
@@ -146,7 +148,8 @@ impl Commands {
         Ok(())
     }
 
-    /// The command of this name, in any case. Subcommands are found by [`Commands::resolve`] and [`Commands::find_full`].
+    /// Finds a top-level command by name, ignoring case. For subcommands use [`Commands::resolve`] or
+    /// [`Commands::find_full`].
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<CommandId> {
         match Folded::new(name) {
@@ -155,7 +158,7 @@ impl Commands {
         }
     }
 
-    /// The command or subcommand of this full name (`get`, `client|list`), in any case.
+    /// Finds a command or subcommand by full name (`get`, `client|list`), ignoring case.
     pub fn find_full(&self, name: &[u8]) -> Option<CommandId> {
         let mut words = name.split(|byte| *byte == b'|');
         let top = self.find(words.next()?)?;
@@ -166,18 +169,18 @@ impl Commands {
         }
     }
 
-    /// The command or subcommand of this full name in lower case, whatever it was renamed to.
+    /// Finds a command or subcommand by its original lower-case full name, ignoring renames.
     pub fn find_original(&self, name: &[u8]) -> Option<CommandId> {
         self.entries.iter().position(|entry| entry.full_name.as_bytes() == name).map(|index| CommandId(index as u16))
     }
 
-    /// The commands and subcommands of an ACL category that can be called.
+    /// Returns the callable commands and subcommands in an ACL category.
     pub fn in_category(&self, category: Acl) -> impl Iterator<Item = CommandId> {
         let all = self.named().flat_map(|id| std::iter::once(id).chain(self.subcommands(id)));
         all.filter(move |id| self.get(*id).categories().has(category))
     }
 
-    /// The subcommand of `container` with this name, in any case.
+    /// Finds a subcommand of `container` by name, ignoring case.
     #[inline]
     pub fn find_subcommand(&self, container: CommandId, name: &[u8]) -> Option<CommandId> {
         let position =
@@ -186,7 +189,8 @@ impl Commands {
         (!self.entries[id.index()].is_absent).then_some(id)
     }
 
-    /// The command or subcommand that a client calls, or the error that it gets: unknown, or a wrong number of arguments.
+    /// Returns the command or subcommand that `args` calls. Fails if it is unknown or has the wrong number of
+    /// arguments.
     #[inline]
     pub fn resolve(&self, args: &Args<'_>) -> Result<(CommandId, &'static Command), Error> {
         let id = match self.lookup(args) {
@@ -196,21 +200,23 @@ impl Commands {
         self.check(id, args)
     }
 
-    /// As [`Commands::resolve`], for a command that [`Commands::lookup`] has found: only the number of arguments may be wrong.
+    /// Checks the argument count of a command found by [`Commands::lookup`]. Returns the same result as
+    /// [`Commands::resolve`].
     #[inline]
     pub fn check(&self, id: CommandId, args: &Args<'_>) -> Result<(CommandId, &'static Command), Error> {
         let command = self.get(id);
         if command.takes(args.len()) { Ok((id, command)) } else { Err(Error::arity(self.full_name(id))) }
     }
 
-    /// As [`Commands::resolve`], but the number of arguments may be wrong. A container alone is itself.
+    /// Like [`Commands::resolve`], but does not check the argument count. A container without arguments resolves to
+    /// itself.
     #[inline]
     pub fn lookup(&self, args: &Args<'_>) -> Option<CommandId> {
         let top = self.find(args.get(0))?;
         if args.len() == 1 || self.get(top).subcommands.is_empty() {
             return Some(top);
         }
-        // DEBUG takes what it has no entry for as well.
+        // DEBUG also accepts subcommands that have no table entry.
         let own = self.get(top).flags.has(Flags::SYSCMD).then_some(top);
         self.find_subcommand(top, args.get(1)).or(own)
     }
@@ -223,7 +229,8 @@ impl Commands {
         }
     }
 
-    /// The command that has these names without `rename-command`, under which somebody may still say a password to it.
+    /// Returns the command that has these names before `rename-command`. A client may still send a password under the
+    /// old name.
     fn original(name: &[u8], sub: Option<&[u8]>) -> Option<&'static Command> {
         let named = |command: &&Command, name: &[u8]| command.name.as_bytes().eq_ignore_ascii_case(name);
         let top = table::COMMANDS.iter().find(|command| named(command, name))?;
@@ -235,32 +242,32 @@ impl Commands {
         self.entries[id.index()].command
     }
 
-    /// `get`, `client|list`: the name in statistics, errors and COMMAND INFO, whatever the command was renamed to.
+    /// Returns the name used in statistics, errors and COMMAND INFO (`get`, `client|list`), regardless of renames.
     pub fn full_name(&self, id: CommandId) -> &str {
         &self.entries[id.index()].full_name
     }
 
-    /// The container of a subcommand; a top-level command itself.
+    /// Returns the container of a subcommand, or a top-level command itself.
     pub fn container(&self, id: CommandId) -> &'static Command {
         self.get(CommandId(self.entries[id.index()].container))
     }
 
-    /// Whether this is the HELP of a container.
+    /// Returns whether `id` is the HELP subcommand of a container.
     pub fn is_help(&self, id: CommandId) -> bool {
         self.entries[id.index()].container != id.0 && self.get(id).name == "help"
     }
 
-    /// How many ids there are, those of subcommands and of disabled commands included.
+    /// Returns the number of ids, including subcommands and disabled commands.
     pub fn count(&self) -> usize {
         self.entries.len()
     }
 
-    /// The top-level commands that have a name, in the order of the names.
+    /// Returns the top-level commands that have a name, sorted by name.
     pub fn named(&self) -> impl ExactSizeIterator<Item = CommandId> {
         self.names.iter().map(|(_, id)| *id)
     }
 
-    /// The subcommands of a command, in the order of the table.
+    /// Returns the subcommands of a command in table order.
     pub fn subcommands(&self, id: CommandId) -> impl ExactSizeIterator<Item = CommandId> + use<> {
         let first = id.0 + 1;
         let all = (first..first + self.get(id).subcommands.len() as u16).map(CommandId);
@@ -290,7 +297,8 @@ fn unknown_subcommand(args: &Args<'_>) -> Error {
     Error::concat(&[b"ERR unknown subcommand '", sub, b"'. Try ", &container, b" HELP."])
 }
 
-/// A name of 1 to 16 bytes in lower case: its first and its last bytes, which overlap unless they are needed, and its length.
+/// A lower-case name of 1 to 16 bytes, stored as its first bytes, its last bytes and its length. The two parts may
+/// overlap.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Folded {
     head: u64,
@@ -323,14 +331,15 @@ impl Folded {
     }
 }
 
-/// The eight bytes with `A` to `Z` made `a` to `z`: no byte carries into the next, as only the low seven bits are added to.
+/// Converts eight packed bytes to ASCII lower case. The additions use only the low seven bits, so no byte carries into
+/// the next.
 #[inline]
 fn lower_case(bytes: u64) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
     let low = bytes & (0x7f * EACH);
     let from_a = low + (0x80 - b'A' as u64) * EACH;
-    let behind_z = low + (0x7f - b'Z' as u64) * EACH;
-    let upper = (from_a ^ behind_z) & !bytes & (0x80 * EACH);
+    let after_z = low + (0x7f - b'Z' as u64) * EACH;
+    let upper = (from_a ^ after_z) & !bytes & (0x80 * EACH);
     bytes | (upper >> 2)
 }
 
@@ -340,7 +349,7 @@ struct Slot {
     id: CommandId,
 }
 
-/// The names of up to 16 bytes. At most a quarter of the slots are taken, so a search ends soon.
+/// The hash table of names of up to 16 bytes. The load factor is at most a quarter, which keeps probes short.
 struct NameIndex {
     slots: Box<[Option<Slot>]>,
     shift: u32,

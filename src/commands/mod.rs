@@ -1,9 +1,11 @@
-//! The commands: one table, and one file of handlers a family.
+//! The command table and the data command handlers, with one module per command family.
 //!
-//! Guarantee: a data command is written once, as a synchronous function over the keys it names. It cannot tell on which core it
-//! runs, nor whether its keys were there before. Error texts and reply types are Redis's.
+//! Invariants
+//! - A data command is written once, as a synchronous function over the keys it names. It cannot observe which shard
+//!   runs it, or whether its keys were fetched from another shard.
+//! - Error texts and reply types match Redis.
 //!
-//! Knows keys, values and replies; never connections, sockets or other cores.
+//! Knows keys, values and replies, but never connections, sockets or other shards.
 
 pub mod bitmap;
 pub mod blocking;
@@ -51,25 +53,26 @@ use crate::rdb::Compression;
 use crate::resp::Writer;
 use crate::types::Encodings;
 
-/// What a data command works with.
+/// The execution context of a data command.
 pub struct Ctx<'a> {
-    /// The keys, in the client's selected database.
+    /// The keyspace, scoped to the client's selected database.
     pub keys: KeyView<'a>,
-    /// The reply.
+    /// The writer for the reply.
     pub out: Writer<'a>,
     /// `proto-max-bulk-len`: no string value grows beyond it.
     pub max_bulk_bytes: u64,
-    /// Where the compact forms of collections end.
+    /// The size limits for the compact encodings of collections.
     pub encodings: &'a Encodings,
-    /// `rdbcompression`, for what DUMP writes.
+    /// `rdbcompression`, which applies to DUMP payloads.
     pub compression: Compression,
-    /// Changes the command made to the data, counted as Redis counts `rdb_changes_since_last_save`. Zero: nothing to replicate.
+    /// Number of changes the command made, counted like Redis's `rdb_changes_since_last_save`. Zero means nothing to
+    /// replicate.
     pub dirty: u64,
-    /// A script has called the command.
+    /// Whether a script called the command.
     pub in_script: bool,
-    /// Where the command may wait for a key: what it waits for.
+    /// The blocking state, or `None` if the command is not allowed to block.
     pub blocking: Option<&'a mut Blocking>,
-    /// Where the command says what it tells replicas in place of itself; `None` while nobody listens.
+    /// Collects the commands to propagate in place of this one. `None` while the write log is off.
     pub propagation: Option<&'a mut Propagation>,
 }
 
@@ -89,20 +92,20 @@ impl<'a> Ctx<'a> {
         }
     }
 
-    /// Every handler that changed data says so here, once a command has taken effect: `changes` is how many changes it made.
-    /// The one place where a change becomes known outside of its handler.
+    /// Records that the command made `changes` changes. Every handler that modifies data must call this after the
+    /// change takes effect; it is the only way that a change is reported outside the handler.
     #[inline]
     pub fn changed(&mut self, changes: u64) {
         self.dirty += changes;
     }
 
-    /// A keyspace event of a key of any type.
+    /// Emits a keyspace event of the generic class.
     #[inline]
     pub fn event(&mut self, key: &[u8], name: &'static str) {
         self.keys.event(key, EventClass::Generic, name);
     }
 
-    /// A keyspace event of a string.
+    /// Emits a keyspace event of the string class.
     #[inline]
     pub fn string_event(&mut self, key: &[u8], name: &'static str) {
         self.keys.event(key, EventClass::String, name);

@@ -1,6 +1,6 @@
-//! Arguments and options that several command families share: numbers, ranges, expiry times.
+//! Parsers for arguments that several command families share: numbers, ranges, expiry times.
 //!
-//! Each function parses one thing and answers with the error Redis gives for it.
+//! Each function parses one item and fails with the same error as Redis.
 
 use std::ops::Range;
 
@@ -10,25 +10,25 @@ use crate::resp::Args;
 use crate::slots::SLOTS;
 use crate::types::numbers::parse_i64;
 
-/// What `word` stands for in a table of keywords, in any case.
+/// Looks up `word` in a table of keywords, ignoring case.
 #[inline]
 pub fn keyword<T: Copy>(word: &[u8], keywords: &[(&[u8], T)]) -> Option<T> {
     keywords.iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, value)| *value)
 }
 
-/// An integer argument.
+/// Parses an integer argument.
 #[inline]
 pub fn int(arg: &[u8]) -> Result<i64, Error> {
     parse_i64(arg).ok_or(Error::NotInteger)
 }
 
-/// A hash slot.
+/// Parses a hash slot number.
 pub fn slot(arg: &[u8]) -> Result<u16, Error> {
     let slot = parse_i64(arg).and_then(|slot| u16::try_from(slot).ok());
     slot.filter(|slot| *slot < SLOTS).ok_or(Error::text("ERR Invalid or out of range slot"))
 }
 
-/// The index of one of `databases` databases.
+/// Parses a database index, which must be below `databases`.
 pub fn database(databases: usize, arg: &[u8]) -> Result<usize, Error> {
     const NOT_AN_INT: Error = Error::text("ERR value is out of range, value must between -2147483648 and 2147483647");
     let index = i32::try_from(int(arg)?).map_err(|_| NOT_AN_INT)?;
@@ -37,7 +37,7 @@ pub fn database(databases: usize, arg: &[u8]) -> Result<usize, Error> {
 
 pub const STRING_TOO_LONG: Error = Error::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 
-/// An error unless a string of `bytes` may be stored.
+/// Fails if a string of `bytes` bytes would exceed `proto-max-bulk-len`.
 pub fn check_string_length(ctx: &Ctx<'_>, bytes: u64) -> Result<(), Error> {
     if bytes > ctx.max_bulk_bytes {
         return Err(STRING_TOO_LONG);
@@ -45,8 +45,9 @@ pub fn check_string_length(ctx: &Ctx<'_>, bytes: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// The part `start..=end` of a sequence of `len` elements, as a half-open range; indexes below zero count from the end, and
-/// what lies outside is cut off, so that a range wholly before the first element becomes that element. `None`: nothing is left.
+/// Converts the inclusive range `start..=end` over `len` elements to a half-open range, or `None` if it is empty.
+/// Negative indices count from the end. Indices are clamped, so a range entirely before the first element selects that
+/// element.
 pub fn clamp_range(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
     let from_front = |index: i64| {
         if index < 0 { len.saturating_sub(index.unsigned_abs()) } else { index as u64 }
@@ -55,7 +56,7 @@ pub fn clamp_range(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
     (first <= last).then_some(first..last + 1)
 }
 
-/// [`clamp_range`], but nothing is left of a range whose ends count from the end and are crossed (GETRANGE, BITCOUNT).
+/// Like [`clamp_range`], but returns `None` if both indices are negative and `start > end` (GETRANGE, BITCOUNT).
 pub fn clamp_uncrossed(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
     if start < 0 && end < 0 && start > end {
         return None;
@@ -63,7 +64,7 @@ pub fn clamp_uncrossed(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
     clamp_range(start, end, len)
 }
 
-/// How a command words a point in time.
+/// The unit and base of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeForm {
     /// EX
@@ -91,7 +92,7 @@ impl TimeForm {
         matches!(self, TimeForm::AtSeconds | TimeForm::AtMillis)
     }
 
-    /// `amount` in this form as Unix time in milliseconds, which may lie in the past or before 1970; `None` when it does not fit.
+    /// Converts `amount` to Unix milliseconds, which may be in the past or negative. Returns `None` on overflow.
     pub fn at_ms(self, amount: i64, now_ms: u64) -> Option<i64> {
         let millis = match self {
             TimeForm::Seconds | TimeForm::AtSeconds => amount.checked_mul(1000)?,
@@ -101,7 +102,7 @@ impl TimeForm {
     }
 }
 
-/// A time in a [`TimeForm`], not yet parsed: options are checked for syntax before any of their numbers is looked at.
+/// An unparsed time argument. The syntax of all options is checked before any of their numbers is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeArg<'a> {
     pub form: TimeForm,
@@ -109,7 +110,8 @@ pub struct TimeArg<'a> {
 }
 
 impl TimeArg<'_> {
-    /// Unix time in milliseconds, for the commands that take times above zero only. `command` is named in the error.
+    /// Returns the time in Unix milliseconds, for commands that require a positive amount. `command` is named in the
+    /// error.
     pub fn at_ms(self, now_ms: u64, command: &str) -> Result<u64, Error> {
         let amount = int(self.amount)?;
         let at_ms = self.form.at_ms(amount, now_ms).filter(|_| amount > 0);
@@ -117,7 +119,7 @@ impl TimeArg<'_> {
     }
 }
 
-/// What SET and GETEX say of the key's expiry.
+/// The expiry option of SET and GETEX.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime<'a> {
     Unsaid,
@@ -129,13 +131,13 @@ pub enum Lifetime<'a> {
 }
 
 impl<'a> Lifetime<'a> {
-    /// Takes in the option at argument `i` if it is `EX`, `PX`, `EXAT` or `PXAT` with a time behind it, and nothing said before
-    /// contradicts it. The same word may be repeated; the last one counts.
+    /// Accepts the option at argument `i` if it is `EX`, `PX`, `EXAT` or `PXAT` followed by a time, and no earlier
+    /// option conflicts with it. If the same option is repeated, the last one applies.
     pub fn take_time(&mut self, args: &Args<'a>, i: usize) -> bool {
         let (Some(form), Some(amount)) = (TimeForm::from_word(args.get(i)), args.opt(i + 1)) else { return false };
         let agrees = match self {
             Lifetime::Unsaid => true,
-            Lifetime::At(said) => said.form == form,
+            Lifetime::At(earlier) => earlier.form == form,
             Lifetime::Keep | Lifetime::Persist => false,
         };
         if agrees {
@@ -144,7 +146,7 @@ impl<'a> Lifetime<'a> {
         agrees
     }
 
-    /// Takes in KEEPTTL or PERSIST if nothing else was said before.
+    /// Accepts KEEPTTL or PERSIST if no other expiry option came before.
     pub fn take_word(&mut self, word: Lifetime<'a>) -> bool {
         let agrees = *self == Lifetime::Unsaid || *self == word;
         if agrees {
@@ -153,7 +155,7 @@ impl<'a> Lifetime<'a> {
         agrees
     }
 
-    /// What becomes of the expiry of a key that is set.
+    /// Returns the expiry to apply to the key being set.
     pub fn expiry(self, now_ms: u64, command: &str) -> Result<Expiry, Error> {
         match self {
             Lifetime::Unsaid | Lifetime::Persist => Ok(Expiry::None),
@@ -188,7 +190,7 @@ mod tests {
         assert_eq!(clamp_uncrossed(-9, -8, 5), Some(0..1));
     }
 
-    /// Replies of redis-server 7.0.15 to SELECT.
+    /// The expected errors are redis-server 7.0.15's replies to SELECT.
     #[test]
     fn databases_are_refused_as_redis_does() {
         let index = |arg: &str| database(16, arg.as_bytes()).map_err(|error| error.to_string());

@@ -1,51 +1,53 @@
-//! What a command tells replicas: the form in which it goes into the write log.
+//! Command propagation: the form in which a command enters the write log for replicas.
 //!
-//! A command that changed something (`Ctx::dirty > 0`) goes there as its client sent it, unless its handler says otherwise: what depends on the
-//! clock, on rounding or on what happened to be there is told in a form that has the same effect wherever and whenever it runs
-//! (SET with EX as SET with PXAT). The forms are those of Redis 7.0.
+//! A command that changed data (`Ctx::dirty > 0`) is logged verbatim, unless its handler rewrites it. A command that
+//! depends on the clock, on rounding or on existing data is rewritten to a deterministic form (SET with EX becomes SET
+//! with PXAT). The forms match Redis 7.0.
 //!
 //! Invariants
-//! - a shard has one [`Propagation`] and reuses it: a command allocates nothing, unless its form is longer than any before
-//! - with the log off no handler gets to see it, which costs a handler that has another form one branch
+//! - Each shard reuses one [`Propagation`], so a command only allocates if its form is longer than any before.
+//! - While the log is off, handlers receive no [`Propagation`]. A handler that rewrites its command then pays one
+//!   branch.
 
 use super::Ctx;
 use crate::resp::write_command;
 
-/// A buffer that has grown beyond this is given back.
+/// A buffer that has grown beyond this size is freed instead of reused.
 const KEEP_BYTES: usize = 256 * 1024;
 
-/// Elements in one command of [`Ctx::propagate_in_chunks`], unless its head is long.
+/// Elements per command in [`Ctx::propagate_in_chunks`], unless the head is long.
 const CHUNK_ELEMENTS: usize = 1024;
 
-/// How many elements follow a head that each command repeats: `usual`, or one for each byte of a longer head, so that the repetitions cost at most a byte
-/// an element. Even, so that pairs stay together.
+/// Returns the number of elements per chunk when each chunk repeats `head`. It is `usual`, or the head's size in bytes
+/// if that is larger, so that the repetition costs at most one byte per element. It is even, so that pairs stay
+/// together.
 pub(super) fn chunk_elements(usual: usize, head: &[&[u8]]) -> usize {
     usual.max(head.iter().map(|word| word.len()).sum()).next_multiple_of(2)
 }
 
-/// What of a command that changed data goes into the log.
+/// The form in which a command that changed data is logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Propagated {
     /// The command as its client sent it.
     #[default]
     Verbatim,
-    /// [`Propagation::commands`] in its place.
+    /// The rewritten commands in [`Propagation::commands`].
     Instead,
-    /// Nothing.
+    /// The command is not logged.
     Nothing,
 }
 
-/// What the command at work propagates.
+/// The propagation state of the running command.
 #[derive(Default)]
 pub struct Propagation {
     form: Propagated,
-    /// RESP, one command after the other.
+    /// The rewritten commands, concatenated in RESP.
     commands: Vec<u8>,
     count: usize,
 }
 
 impl Propagation {
-    /// Forgets the last command's form. What the next handler is given: nothing while the log is off.
+    /// Resets the state for the next command. Returns the value to pass to its handler: `None` while the log is off.
     #[inline]
     pub fn begin(&mut self, log_is_on: bool) -> Option<&mut Propagation> {
         if !log_is_on {
@@ -66,13 +68,14 @@ impl Propagation {
         }
     }
 
-    /// Counts only for a command that changed something.
+    /// Returns the form to log. Only meaningful if the command changed data.
     #[inline]
     pub fn form(&self) -> Propagated {
         self.form
     }
 
-    /// With [`Propagated::Instead`]: the commands in RESP, and how many they are. Several belong together.
+    /// Returns the rewritten commands in RESP and their count, for [`Propagated::Rewritten`]. Several commands form one
+    /// unit.
     #[inline]
     pub fn commands(&self) -> (&[u8], usize) {
         (&self.commands, self.count)
@@ -84,7 +87,7 @@ impl Propagation {
         write_command(&mut self.commands, args.len(), args.iter().copied());
     }
 
-    /// The same with arguments that do not stand in a row.
+    /// Appends a command of `count` arguments from an iterator.
     pub(super) fn push_all<'a>(&mut self, count: usize, args: impl Iterator<Item = &'a [u8]>) {
         self.form = Propagated::Instead;
         self.count += 1;
@@ -106,7 +109,7 @@ impl Propagation {
 }
 
 impl Ctx<'_> {
-    /// This command goes into the log instead of the one at work. Several calls: several commands.
+    /// Logs `args` in place of the running command. Each call adds one command.
     #[inline]
     pub fn propagate_as(&mut self, args: &[&[u8]]) {
         if let Some(propagation) = &mut self.propagation {
@@ -114,7 +117,8 @@ impl Ctx<'_> {
         }
     }
 
-    /// [`Ctx::propagate_as`] for any number of elements: as many commands as they need, each beginning with `head`; none without elements.
+    /// Like [`Ctx::propagate_as`], but splits `elements` over as many commands as needed, each starting with `head`.
+    /// Logs no command if there are no elements.
     pub fn propagate_in_chunks<E: AsRef<[u8]>>(&mut self, head: &[&[u8]], elements: impl Iterator<Item = E>) {
         let Some(propagation) = &mut self.propagation else { return };
         let mut elements = elements.peekable();
@@ -125,13 +129,13 @@ impl Ctx<'_> {
         }
     }
 
-    /// Whether anybody listens: for a form that takes work to make.
+    /// Returns whether the write log is on. Check it before building an expensive form.
     #[inline]
     pub fn propagates(&self) -> bool {
         self.propagation.is_some()
     }
 
-    /// [`Ctx::propagate_as`] with `number` as the last argument.
+    /// Like [`Ctx::propagate_as`], with `number` appended as the last argument.
     #[inline]
     pub fn propagate_with_number(&mut self, args: &[&[u8]], number: u64) {
         if let Some(propagation) = &mut self.propagation {
@@ -139,7 +143,7 @@ impl Ctx<'_> {
         }
     }
 
-    /// What the command at work changed is no concern of replicas.
+    /// Suppresses propagation of the running command.
     #[inline]
     pub fn propagate_nothing(&mut self) {
         if let Some(propagation) = &mut self.propagation {

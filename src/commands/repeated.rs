@@ -1,20 +1,20 @@
-//! Elements by chance, each of which may come again: SRANDMEMBER, HRANDFIELD and ZRANDMEMBER with a count below zero.
+//! Random elements with repetition: SRANDMEMBER, HRANDFIELD and ZRANDMEMBER with a negative count.
 //!
-//! The count may be any number, so the reply may be longer than what anybody could hold. Its beginning is drawn from the collection itself. What
-//! follows is drawn while it is being sent, as by then the collection may be another, from a pool: all elements if they fit into
-//! [`POOL_BYTES`], which makes every draw independent and uniform, as in Redis; of a larger collection a random sample of that size, taken with
-//! repetition.
+//! The count is unbounded, so the reply may not fit in memory. Its beginning is drawn from the collection itself. The
+//! rest is drawn while the reply is being sent, from a pool, because the collection may have changed by then. If all
+//! elements fit in [`POOL_BYTES`], the pool holds them all, so every draw is independent and uniform, as in Redis.
+//! Otherwise it holds a random sample of that size, taken with repetition.
 //!
 //! [`POOL_BYTES`]: crate::resp::POOL_BYTES
 
 use crate::keyspace::Dice;
 use crate::resp::{Draws, Pool, Writer};
 
-/// What is written at once of a reply: some 60,000 short elements.
+/// Reply bytes that are written eagerly: about 60,000 short elements.
 const AT_ONCE_BYTES: usize = 1024 * 1024;
 
-/// Writes `count` elements of a collection that is not empty, behind their header, or as many as the reply has room for. `draw` writes one by
-/// chance; `fill` puts one after the other into the pool, all of them or until it is full.
+/// Writes `count` elements of a non-empty collection, or as many as the reply limit allows. The caller has written the
+/// array header. `draw` writes one random element. `fill` adds elements to the pool until all are added or it is full.
 pub fn write_repeated(
     out: &mut Writer<'_>,
     count: u64,
@@ -44,7 +44,7 @@ pub fn write_repeated(
         }
         out.draws(Draws::new(pool, left - 1, Dice::new(dice.roll())));
     }
-    // Where several replies share a buffer, an attachment belongs to the reply whose bytes are behind it.
+    // When several replies share a buffer, an attachment belongs to the reply whose bytes follow it.
     draw(out, &mut dice);
 }
 
@@ -56,10 +56,10 @@ mod tests {
     use crate::keyspace::Dice;
     use crate::resp::{Out, POOL_BYTES, Proto, Writer};
 
-    /// What a reply may hold: what is written at once, the pool, a piece, and what may be beyond each limit.
+    /// The memory bound for a reply: the eager part, the pool, one piece, and the overshoot of each limit.
     const MOST_HELD: usize = super::AT_ONCE_BYTES + 2 * POOL_BYTES;
 
-    /// A node with a collection of each type, of members `m0`, `m1` and so on.
+    /// Returns a node with one collection of each type, with members `m0`, `m1` and so on.
     fn node(len: usize) -> Node {
         let mut node = Node::new();
         for from in (0..len).step_by(1000) {
@@ -71,21 +71,22 @@ mod tests {
         node
     }
 
-    /// A reply as it comes to the client's output, from another core or from behind other replies.
+    /// Returns a reply as it is appended to the client's output from another shard or from the queue of ordered
+    /// replies.
     fn ask(node: &mut Node, line: &str) -> Out {
         let mut out = Out::default();
         out.append(&node.run_attached(&line.split(' ').collect()));
         out
     }
 
-    /// Whether `element` is that of a member, and which.
+    /// Returns the number of the member that `element` names, if any.
     fn member(element: &str, len: usize) -> Option<usize> {
         element.strip_prefix('m')?.parse().ok().filter(|n| *n < len)
     }
 
     #[test]
     fn a_reply_is_as_long_as_was_asked_for() {
-        // Runs of bytes, tables that fit into a pool, and one that does not.
+        // Packed collections, tables that fit in a pool, and a table that does not.
         for (len, least_seen) in [(3, 3), (1000, 1000), (100_000, 60_000)] {
             let mut node = node(len);
             for command in ["srandmember s", "hrandfield h", "zrandmember z"] {
@@ -121,19 +122,19 @@ mod tests {
             let text = String::from_utf8(ask(&mut node, command).to_vec()).expect("text");
             let header = if proto == Proto::Resp2 { "*400000\r\n" } else { "*200000\r\n" };
             let mut rest = text.strip_prefix(header).expect("the header");
-            let (before, behind) = pair.split_once("$0\r\nM").expect("a place for the member");
+            let (before, after) = pair.split_once("$0\r\nM").expect("a place for the member");
             for _ in 0..200_000 {
                 rest = rest.strip_prefix(before).expect("the beginning of a pair");
                 let (length, element) = rest.split_once("\r\n").expect("a length");
                 let (name, _) = element.split_once("\r\n").expect("a member");
                 assert!(length == format!("${}", name.len()) && member(name, 1000).is_some(), "{length} {name}");
-                rest = element[name.len()..].strip_prefix(behind).expect("the end of a pair");
+                rest = element[name.len()..].strip_prefix(after).expect("the end of a pair");
             }
             assert_eq!(rest, "");
         }
     }
 
-    /// A reply that is too long stays as short as it is, so its length alone never says that it is time to stop.
+    /// A reply over the limit stops growing, so its length alone never ends the loop.
     #[test]
     fn a_reply_without_room_ends() {
         let mut out = Out::default();

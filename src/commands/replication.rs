@@ -1,4 +1,4 @@
-//! What the commands of replication say: REPLICAOF's address, and what REPLCONF tells of the connection.
+//! Argument parsing for the replication commands REPLICAOF, FAILOVER and REPLCONF.
 
 use super::Error;
 use super::error::c_string;
@@ -8,24 +8,24 @@ use crate::resp::Args;
 use crate::types::numbers::parse_i64;
 use crate::types::quote::split_quoted;
 
-/// What a connection has said of itself with REPLCONF before it asked to be a replica.
+/// The properties that a connection announces with REPLCONF before it becomes a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaCapabilities {
-    /// The port that it listens on for clients, 0 if it has not said.
+    /// The replica's client port, or 0 if it was not announced.
     pub listening_port: u16,
-    /// The address it wants to be known by.
+    /// The address that the replica announces.
     pub ip_address: String,
-    /// It can take a snapshot that ends with a mark.
+    /// The replica accepts a snapshot that ends with an EOF marker.
     pub eof: bool,
-    /// It understands a new replication ID in the answer to PSYNC.
+    /// The replica accepts a new replication ID in the reply to PSYNC.
     pub psync2: bool,
-    /// It takes a snapshot in frames (a Basalt).
+    /// The replica accepts a snapshot in sync frames (it is a Basalt node).
     pub frames: bool,
-    /// Its version, as it gave it.
+    /// The version that the replica announced.
     pub version: String,
-    /// It wants nothing but the snapshot.
+    /// The replica wants only the snapshot.
     pub rdb_only: bool,
-    /// It wants a snapshot without data (`rdb-filter-only`).
+    /// The replica wants a snapshot without data (`rdb-filter-only`).
     pub filtered: bool,
 }
 
@@ -34,15 +34,15 @@ pub struct ReplicaCapabilities {
 pub struct FailoverRequest {
     pub to: Option<(String, i64)>,
     pub timeout_ms: Option<u64>,
-    /// At the end of the time, fail over to a replica that has not caught up.
+    /// On timeout, fail over even if the replica has not caught up.
     pub force: bool,
 }
 
 const BAD_PORT: Error = Error::text("ERR Invalid master port");
-/// The longest host name or address that is taken.
+/// Maximum length of a host name or address.
 const MAX_HOST_BYTES: usize = 255;
 
-/// The arguments of REPLICAOF; `None` is NO ONE.
+/// Parses the arguments of REPLICAOF. Returns `None` for NO ONE.
 pub fn primary_address(args: &Args<'_>) -> Result<Option<PrimaryAddress>, Error> {
     if args.is(1, "no") && args.is(2, "one") {
         return Ok(None);
@@ -55,14 +55,14 @@ pub fn primary_address(args: &Args<'_>) -> Result<Option<PrimaryAddress>, Error>
     Ok(Some(PrimaryAddress { host: host.to_owned(), port }))
 }
 
-/// Whether it can stand in a line of the configuration file.
+/// Returns whether `host` can be written safely to a line of the configuration file.
 fn is_host(host: &str) -> bool {
     !host.is_empty()
         && host.len() <= MAX_HOST_BYTES
         && host.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b'#'))
 }
 
-/// What FAILOVER asks for; `None` is ABORT.
+/// Parses the arguments of FAILOVER. Returns `None` for ABORT.
 pub fn failover(args: &Args<'_>) -> Result<Option<FailoverRequest>, Error> {
     let (mut request, mut abort) = (FailoverRequest::default(), false);
     let mut i = 1;
@@ -88,18 +88,18 @@ pub fn failover(args: &Args<'_>) -> Result<Option<FailoverRequest>, Error> {
     Ok((!abort).then_some(request))
 }
 
-/// What is kept of a version.
+/// An announced version is truncated to this length.
 const MAX_VERSION_BYTES: usize = 64;
 
-/// What REPLCONF has to be answered with.
+/// The reply to REPLCONF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answered {
     Ok,
-    /// What only replicas say: a client that says it is not answered.
+    /// No reply. Used for ACK and GETACK, which belong on replication links only.
     Nothing,
 }
 
-/// Takes in what REPLCONF says. An error keeps what stood before it, as in Redis.
+/// Applies the options of REPLCONF to `capabilities`. As in Redis, options before an error stay applied.
 pub fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) -> Result<Answered, Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::Syntax);
@@ -107,7 +107,7 @@ pub fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) -> Resu
     for i in (1..args.len()).step_by(2) {
         let value = args.get(i + 1);
         if args.is(i, "listening-port") {
-            // Redis takes any number. What is no port counts as not said.
+            // Redis accepts any number. An invalid port counts as not announced.
             capabilities.listening_port = u16::try_from(int(value)?).unwrap_or(0);
         } else if args.is(i, "ip-address") {
             capabilities.ip_address = announced_address(value)?;
@@ -136,7 +136,7 @@ pub fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) -> Resu
     Ok(Answered::Ok)
 }
 
-/// Filters name what is to be left in. Functions are the only choice.
+/// Validates the filters, which name the content to include. Only `functions` is supported.
 fn check_filter(value: &[u8]) -> Result<(), Error> {
     let words = split_quoted(value).ok_or(Error::text("ERR Missing rdb-filter-only values"))?;
     match words.iter().find(|word| !word.eq_ignore_ascii_case(b"functions")) {
@@ -145,7 +145,7 @@ fn check_filter(value: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// It goes into INFO and to Sentinels.
+/// Validates an announced address, which appears in INFO and is read by Sentinels.
 fn announced_address(value: &[u8]) -> Result<String, Error> {
     if value.len() > MAX_HOST_BYTES {
         let length = value.len();
@@ -169,7 +169,7 @@ mod tests {
         result.map_err(|error| String::from_utf8_lossy(error.message()).into_owned())
     }
 
-    /// Errors of redis-server 7.0.15.
+    /// The expected errors come from redis-server 7.0.15.
     #[test]
     fn replicaof_arguments() {
         let address = |line: &str| text(primary_address(&words(line).args()));
@@ -180,12 +180,12 @@ mod tests {
         for port in ["x", "-1", "65536", "1.5"] {
             assert_eq!(address(&format!("replicaof h {port}")), Err("ERR Invalid master port".to_owned()), "{port}");
         }
-        // It would not come back from the configuration file as it was.
+        // These hosts would not survive a round trip through the configuration file.
         assert_eq!(address("replicaof a\nport 1"), Err("ERR Invalid master host".to_owned()));
         assert_eq!(address("replicaof a#b 1"), Err("ERR Invalid master host".to_owned()));
     }
 
-    /// Errors of redis-server 7.0.15.
+    /// The expected errors come from redis-server 7.0.15.
     #[test]
     fn failover_arguments() {
         let request = |line: &str| text(failover(&words(line).args()));
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(request("failover to a x"), Err("ERR value is not an integer or out of range".to_owned()));
     }
 
-    /// Replies of redis-server 7.0.15.
+    /// The expected replies come from redis-server 7.0.15.
     #[test]
     fn replconf_says_what_the_connection_is() {
         let mut capabilities = ReplicaCapabilities::default();

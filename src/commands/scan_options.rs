@@ -1,6 +1,6 @@
-//! What HSCAN, SSCAN and ZSCAN have in common: cursor, options and the form of the reply.
+//! The cursor, options and reply format shared by HSCAN, SSCAN and ZSCAN.
 //!
-//! The order is Redis's: the cursor is looked at first ([`cursor`]), then the key, which answers with [`reply_nothing`] when it is missing, and
+//! Checks run in Redis's order: first the cursor ([`cursor`]), then the key ([`reply_empty`] if it is missing), and
 //! only then the options ([`ScanOptions::parse`]).
 
 use super::Error;
@@ -12,12 +12,12 @@ use crate::types::numbers::parse_u64;
 
 const DEFAULT_COUNT: usize = 10;
 
-/// The cursor, argument 2.
+/// Parses the cursor at argument 2.
 pub fn cursor(args: &Args<'_>) -> Result<u64, Error> {
     parse_u64(args.get(2)).ok_or(Error::text("ERR invalid cursor"))
 }
 
-/// What belongs to an element beside its name, and can be left out: each command has a word of its own for that.
+/// The data that accompanies an element's name. Each command has its own option to omit it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Beside {
     Nothing,
@@ -27,12 +27,12 @@ pub enum Beside {
     Score,
 }
 
-/// The options behind the cursor.
+/// The options after the cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanOptions<'a> {
-    /// How many elements to look at, about. 1 or more.
+    /// The approximate number of elements to examine, at least 1.
     pub count: usize,
-    /// NOVALUES or NOSCORES was said.
+    /// Whether NOVALUES or NOSCORES was given.
     pub names_only: bool,
     pattern: Option<&'a [u8]>,
 }
@@ -68,26 +68,26 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    /// Whether an element of this name is asked for.
+    /// Returns whether `name` matches the pattern.
     #[inline]
     pub fn wants(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, name, glob::Case::Sensitive))
     }
 }
 
-/// The elements of a reply, in the making.
+/// Collects the elements of a reply.
 pub struct Found<'a> {
     bytes: &'a mut Vec<u8>,
     count: usize,
-    /// What the reply has room for. It is too long with one part more, which is the last to be added.
-    most_bytes: usize,
+    /// The space left for the reply. The first element that exceeds it is still added; later ones are dropped.
+    max_bytes: usize,
 }
 
 impl Found<'_> {
-    /// Adds a part of the reply: a member, or a field, or its value, or a score.
+    /// Adds a member, field, value or score to the reply.
     #[inline]
     pub fn push(&mut self, text: &[u8]) {
-        if self.bytes.len() > self.most_bytes {
+        if self.bytes.len() > self.max_bytes {
             return;
         }
         self.count += 1;
@@ -99,10 +99,10 @@ impl Found<'_> {
     }
 }
 
-/// Replies with the cursor that `step` returns and with what it has pushed.
+/// Replies with the cursor that `step` returns and the elements that it pushed.
 pub fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut Found<'_>) -> u64) {
     with_scratch(|bytes| {
-        let mut found = Found { bytes, count: 0, most_bytes: out.room().unwrap_or(0) };
+        let mut found = Found { bytes, count: 0, max_bytes: out.room().unwrap_or(0) };
         let next = step(&mut found);
         out.array(2);
         out.bulk(itoa::Buffer::new().format(next).as_bytes());
@@ -111,7 +111,7 @@ pub fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut Found<'_>) -> u64) {
     });
 }
 
-/// Replies that there is nothing, and nothing to come.
+/// Replies with cursor 0 and no elements.
 pub fn reply_nothing(out: &mut Writer<'_>) {
     reply(out, |_| 0);
 }

@@ -1,15 +1,15 @@
-//! A buffer for bytes that a command puts together and then copies to where they stay: one a thread, lent out for a moment.
+//! A per-thread scratch buffer, in which a command assembles bytes before copying them to their destination.
 
 use std::cell::Cell;
 
-/// A buffer that has grown beyond this is given back.
+/// A buffer that has grown beyond this size is freed instead of reused.
 const KEEP_BYTES: usize = 64 * 1024;
 
 thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Lends an empty buffer. Who borrows while it is lent out gets a new one.
+/// Calls `work` with an empty buffer. A nested call gets a new buffer.
 #[inline]
 pub fn with_scratch<R>(work: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let mut buffer = SCRATCH.take();

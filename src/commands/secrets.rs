@@ -1,25 +1,27 @@
-//! Which arguments of a command are secret: passwords, whatever the command is called on this node.
+//! Redaction of passwords in command arguments, regardless of `rename-command`.
 //!
-//! Guarantee: whatever shows the arguments of a client's command to anybody (MONITOR, SLOWLOG, errors) takes a [`Shown`], and so cannot show
-//! a password. Where a command with passwords does not make sense, too much is hidden rather than too little.
+//! Invariants
+//! - All code that displays a client's arguments (MONITOR, SLOWLOG, errors) takes [`RedactedArgs`], so it cannot reveal
+//!   a password.
+//! - If a command with passwords is malformed, too much is hidden rather than too little.
 
 use super::generic::migrate;
 use super::{Command, Handler, Server};
 use crate::config;
 use crate::resp::Args;
 
-/// What stands in place of a secret argument.
+/// The placeholder for a secret argument.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// The arguments of a command as they may be shown.
+/// The arguments of a command, with secrets replaced by [`REDACTED`].
 pub struct Shown<'a> {
     args: Args<'a>,
-    /// Indices, ascending.
+    /// Indices of the secret arguments, in ascending order.
     secret: Vec<usize>,
 }
 
 impl<'a> Shown<'a> {
-    /// `None` stands for a command that is not known under any name.
+    /// Redacts `args`. `command` is `None` if the command is unknown under any name.
     pub fn of(command: Option<&Command>, args: &Args<'a>) -> Shown<'a> {
         let secret = match command.map(|command| (&command.handler, command.name)) {
             Some((Handler::Server(Server::Auth), _)) => (1..args.len()).collect(),
@@ -27,7 +29,7 @@ impl<'a> Shown<'a> {
             Some((Handler::Server(Server::Migrate), _)) => migrate::secrets(args),
             Some((Handler::Server(Server::Config), "set")) => of_config_set(args),
             Some((Handler::Server(Server::Acl), "setuser" | "getuser" | "deluser")) => (2..args.len()).collect(),
-            // The command that is tried may be one with a password.
+            // The command under test may contain a password.
             Some((Handler::Server(Server::Acl), "dryrun")) => (4..args.len()).collect(),
             _ => Vec::new(),
         };
@@ -48,8 +50,8 @@ impl<'a> Shown<'a> {
     }
 }
 
-/// HELLO's options are read as HELLO reads them: a client may be called `auth`. From what it does not understand on, anything may be meant
-/// as a password.
+/// Returns the secret arguments of HELLO. It parses the options as HELLO does, because a client may be named `auth`.
+/// Everything from an unknown option on may be a password.
 fn of_hello(args: &Args<'_>) -> Vec<usize> {
     let mut secret = Vec::new();
     let mut at = 2;
@@ -67,7 +69,7 @@ fn of_hello(args: &Args<'_>) -> Vec<usize> {
     secret
 }
 
-/// A directive that nobody knows may be a password's name with a mistake in it.
+/// Returns the secret arguments of CONFIG SET. An unknown directive may be a misspelled password directive.
 fn of_config_set(args: &Args<'_>) -> Vec<usize> {
     let is_secret = |name: &usize| config::is_secret(args.get(*name)).unwrap_or(true);
     (2..args.len()).step_by(2).filter(is_secret).map(|name| name + 1).collect()
@@ -87,7 +89,7 @@ mod tests {
         shown.join(" ")
     }
 
-    /// The first ones as redis-server 7.0.15 shows them.
+    /// The first cases match redis-server 7.0.15.
     #[test]
     fn passwords_are_hidden() {
         let mut commands = Commands::new();
@@ -100,7 +102,7 @@ mod tests {
             ("config set maxmemory 0 PrimaryAuth abc", "config set maxmemory 0 PrimaryAuth (redacted)"),
             ("config set requirepass abc masteruser u", "config set requirepass (redacted) masteruser (redacted)"),
             ("get auth", "get auth"),
-            // From here on they are our own.
+            // The remaining cases are specific to Basalt.
             ("hello 3 setname auth AUTH u p", "hello 3 setname auth AUTH (redacted) (redacted)"),
             ("hello 3 auth u p setname auth", "hello 3 auth (redacted) (redacted) setname auth"),
             ("hello 3 auth p", "hello 3 auth (redacted)"),

@@ -1,8 +1,10 @@
-//! SORT and SORT_RO: the elements of a list, a set or a sorted set in order of themselves or of values elsewhere, replied with or stored.
+//! SORT and SORT_RO: sort a list, set or sorted set by its elements or by external keys, then return or store the
+//! result.
 //!
-//! In steps: what was asked for ([`Query`]), the elements ([`Query::load`]), the values of keys that patterns form ([`look_up_all`]), the order
-//! ([`Query::order`]), the reply. The keys that patterns form may be on other cores; who runs the command then ([`looks_elsewhere`]) takes
-//! the steps one by one, each where its keys are. Orders are those of Redis in the C locale.
+//! The steps are: parse the request ([`Query`]), load the elements ([`Query::load`]), look up the keys formed by
+//! patterns ([`look_up_all`]), sort ([`Query::order`]) and reply. Keys formed by patterns may be on other shards
+//! ([`uses_pattern_keys`]). The caller then runs the steps one by one, each on the shard that owns its keys. The order
+//! matches Redis in the C locale.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -24,7 +26,7 @@ use crate::types::packed::Item;
 use crate::types::set::SetRef;
 use crate::types::{Kind, Object, zset};
 
-/// Texts one behind the other; some may be missing.
+/// A list of optional byte strings, stored in one buffer.
 #[derive(Clone, Debug, Default)]
 pub struct Texts {
     bytes: Vec<u8>,
@@ -41,12 +43,12 @@ impl Texts {
         self.spans.push(span);
     }
 
-    /// Adds a text once more that is there already.
+    /// Appends the string at `index` again without copying its bytes.
     fn repeat(&mut self, index: usize) {
         self.spans.push(self.spans[index].clone());
     }
 
-    /// Puts texts together that were looked up apart: for each place in the result, in which part the text is and where there.
+    /// Merges the results of separate lookups. `places` gives the (part, index) source of each string in the result.
     pub fn gather(parts: &[Texts], places: &[(usize, usize)]) -> Texts {
         let mut bytes = Vec::with_capacity(parts.iter().map(Texts::bytes).sum());
         let mut starts = Vec::with_capacity(parts.len());
@@ -69,12 +71,12 @@ impl Texts {
         self.spans[index].clone().map(|span| &self.bytes[span])
     }
 
-    #[allow(clippy::len_without_is_empty)] // nobody asks
+    #[allow(clippy::len_without_is_empty)] // no caller needs it
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Bytes of all texts.
+    /// Returns the total size of all strings.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -84,28 +86,28 @@ impl Texts {
         self.spans.clear();
     }
 
-    /// An element, none of which is missing.
+    /// Returns the string at `index`, for lists that have no missing strings.
     pub fn element(&self, index: usize) -> &[u8] {
         self.get(index).unwrap_or_default()
     }
 
-    /// All of them.
+    /// Iterates over all strings, for lists that have no missing strings.
     pub fn elements(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len()).map(|index| self.element(index))
     }
 }
 
-/// The name of a key, or of a field in a hash, in which an element takes the place of the star.
+/// A BY or GET pattern: a key name in which an element replaces the `*`, optionally with a hash field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     before: Vec<u8>,
     after: Vec<u8>,
-    /// If the key is that of a hash.
+    /// The hash field after `->`, if any.
     field: Option<Vec<u8>>,
 }
 
 impl Pattern {
-    /// `None` without a star: there is nothing to look up.
+    /// Parses a pattern. Returns `None` if it has no `*`, so that there is nothing to look up.
     fn parse(text: &[u8]) -> Option<Pattern> {
         let c_text = super::error::c_string(text);
         let star = c_text.iter().position(|byte| *byte == b'*')?;
@@ -118,7 +120,8 @@ impl Pattern {
         })
     }
 
-    /// Makes `key` the one for an element. A pattern can be as long as a command, and elements as many as memory holds: no more than one key is ever there.
+    /// Writes the key name for `element` into `key`. Keys are built one at a time, because both the pattern and the
+    /// number of elements can be very large.
     pub fn write_key(&self, element: &[u8], key: &mut Vec<u8>) {
         key.clear();
         for part in [&self.before, element, &self.after] {
@@ -127,26 +130,26 @@ impl Pattern {
     }
 }
 
-/// What is replied for an element.
+/// One GET option: the value to return for each element.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Get {
-    /// `#`
+    /// `#`: the element itself.
     Element,
-    /// Of a pattern without a star.
+    /// A pattern without `*`, which yields null.
     Nothing,
     Value(Pattern),
 }
 
-/// What the elements are ordered by.
+/// The sort key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum By {
-    /// They stay as they are.
+    /// The elements keep their stored order.
     Nothing,
     Themselves,
     Value(Pattern),
 }
 
-/// A call of SORT.
+/// The parsed arguments of SORT.
 #[derive(Clone, Debug)]
 pub struct Query {
     by: By,
@@ -155,20 +158,20 @@ pub struct Query {
     skip: i64,
     count: i64,
     gets: Vec<Get>,
-    /// The argument that names where to.
+    /// Index of the STORE destination argument.
     pub store: Option<usize>,
-    /// Scripts see the members of a set in a defined order, as in Redis.
+    /// Whether a script made the call. As in Redis, scripts see the members of a set in a defined order.
     pub in_script: bool,
 }
 
-/// Which of the two commands.
+/// SORT or SORT_RO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Variant {
     Sort,
     ReadOnly,
 }
 
-/// Whether a call names keys that only its elements tell.
+/// Returns whether the call is a SORT that reads keys whose names depend on its elements.
 pub fn looks_elsewhere(name: &str, args: &Args<'_>) -> bool {
     let variant = match name {
         "sort" => Variant::Sort,
@@ -178,7 +181,7 @@ pub fn looks_elsewhere(name: &str, args: &Args<'_>) -> bool {
     Query::parse(args, variant).is_ok_and(|query| query.patterns().next().is_some())
 }
 
-/// The option for which a SORT needs the permission to read all keys.
+/// Returns the option, if any, for which a SORT needs permission to read all keys.
 #[inline]
 pub fn option_with_pattern(name: &str, args: &Args<'_>) -> Option<&'static str> {
     if !matches!(name, "sort" | "sort_ro") {
@@ -188,7 +191,7 @@ pub fn option_with_pattern(name: &str, args: &Args<'_>) -> Option<&'static str> 
     if matches!(query.by, By::Value(_)) { Some("BY") } else { (!query.gets.is_empty()).then_some("GET") }
 }
 
-/// In a cluster, patterns may only form keys in the slot of the sorted one.
+/// Checks that patterns only form keys in the slot of the sorted key, as cluster mode requires.
 pub fn check_slots(name: &str, args: &Args<'_>) -> Outcome {
     if !matches!(name, "sort" | "sort_ro") {
         return Ok(());
@@ -203,7 +206,7 @@ pub fn check_slots(name: &str, args: &Args<'_>) -> Outcome {
     )))
 }
 
-/// The key that SORT stores to.
+/// Returns the STORE destination of a SORT.
 pub fn stored(args: &Args<'_>) -> Option<KeyRange> {
     Query::parse(args, Variant::Sort).ok()?.store.map(KeyRange::one)
 }
@@ -237,7 +240,7 @@ impl Query {
                 i += 1;
             } else if args.is(i, "by") && left >= 1 {
                 i += 1;
-                // Whoever has once said that nothing is to be sorted has said so.
+                // Once a BY has disabled sorting, a later BY does not re-enable it.
                 if query.by != By::Nothing {
                     query.by = Pattern::parse(args.get(i)).map_or(By::Nothing, By::Value);
                 }
@@ -255,7 +258,7 @@ impl Query {
         Ok(query)
     }
 
-    /// The query of a command that [`looks_elsewhere`].
+    /// Parses the arguments of the command `name`, which is `sort` or `sort_ro`.
     pub fn of(name: &str, args: &Args<'_>) -> Result<Query, Error> {
         Query::parse(args, if name == "sort" { Variant::Sort } else { Variant::ReadOnly })
     }
@@ -265,22 +268,22 @@ impl Query {
         by.into_iter().chain(self.gets())
     }
 
-    /// What the elements are ordered by, if that is elsewhere.
+    /// Returns the BY pattern, if the elements are sorted by external keys.
     pub fn by(&self) -> Option<&Pattern> {
         if let By::Value(pattern) = &self.by { Some(pattern) } else { None }
     }
 
-    /// What is to be looked up for each element that is replied.
+    /// Returns the GET patterns that need a lookup for each returned element.
     pub fn gets(&self) -> impl Iterator<Item = &Pattern> {
         self.gets.iter().filter_map(|get| if let Get::Value(pattern) = get { Some(pattern) } else { None })
     }
 
-    /// Reads the elements: all that are to be sorted, or those that are asked for where nothing is.
+    /// Loads the elements: all of them if they will be sorted, otherwise only the LIMIT range.
     pub fn load(&mut self, keys: &mut KeyView<'_>, key: &[u8]) -> Result<Texts, Error> {
         let mut elements = Texts::default();
         keys.expire_fields(key, std::iter::empty());
         let now_ms = keys.fields_now_ms();
-        // Counts as a hit or miss and as an access, as a read does.
+        // Like any read, this counts as an access and as a keyspace hit or miss.
         if !keys.touch(key) {
             return Ok(elements);
         }
@@ -293,7 +296,7 @@ impl Query {
             ValueRef::Object(object @ (Object::List(_) | Object::Zset(_))) => (object.kind(), object.len()),
             ValueRef::Packed(..) | ValueRef::Object(_) | ValueRef::Str(_) => return Err(Error::WrongType),
         };
-        // A set has no order that a replica could follow.
+        // A set's iteration order is not reproducible on a replica.
         if kind == Kind::Set && self.by == By::Nothing && (self.store.is_some() || self.in_script) {
             (self.by, self.is_alpha) = (By::Themselves, true);
         }
@@ -326,7 +329,7 @@ impl Query {
         Ok(elements)
     }
 
-    /// LIMIT as a range of so many elements.
+    /// Converts LIMIT to a range over `len` elements.
     fn range(&self, len: usize) -> Range<usize> {
         let clipped = |number: i64| usize::try_from(number.max(0)).map_or(len, |number| number.min(len));
         let start = clipped(self.skip);
@@ -334,7 +337,8 @@ impl Query {
         start..start.saturating_add(count).min(len)
     }
 
-    /// The elements that are replied, by index and in order. `weights` are the values of [`Query::by`], one an element.
+    /// Returns the indices of the result's elements, in order. `weights` holds the value of [`Query::by`] for each
+    /// element.
     pub fn order(&self, elements: &Texts, weights: Option<&Texts>) -> Result<Vec<usize>, Error> {
         let mut order: Vec<usize> = (0..elements.len()).collect();
         if self.by == By::Nothing {
@@ -360,7 +364,8 @@ impl Query {
         Ok(order)
     }
 
-    /// Calls `f` with each part of the result. `values` are those of [`Query::gets`], each with one an index of the order.
+    /// Calls `f` with each item of the result. `values` has one list per pattern of [`Query::gets`], parallel to
+    /// `order`.
     fn for_each(&self, elements: &Texts, order: &[usize], values: &[Texts], mut f: impl FnMut(Option<&[u8]>)) {
         for (place, index) in order.iter().enumerate() {
             if self.gets.is_empty() {
@@ -381,14 +386,15 @@ impl Query {
         order.len() * self.gets.len().max(1)
     }
 
-    /// Writes the reply of a query that stores nothing.
+    /// Writes the reply of a query without STORE.
     pub fn write(&self, out: &mut Writer<'_>, elements: &Texts, order: &[usize], values: &[Texts]) {
         out.array(self.parts(order));
         self.for_each(elements, order, values, |part| write_part(out, part));
     }
 
-    /// The same where all keys are at hand: each value is looked up when it is written, as all of them together can be more than any memory. Ends where the
-    /// reply has no more room: a short list can name a long value so often that to look at it each time would take minutes.
+    /// Writes the reply when all keys are local. Each value is looked up as it is written, because all values together
+    /// may not fit in memory. Stops at the reply limit: a short list can reference a long value so often that reading
+    /// it each time would take minutes.
     fn look_up_and_write(&self, ctx: &mut Ctx<'_>, elements: &Texts, order: &[usize]) {
         ctx.out.array(self.parts(order));
         let (mut value, mut key) = (Texts::default(), Vec::new());
@@ -415,7 +421,7 @@ impl Query {
         }
     }
 
-    /// The list that is stored.
+    /// Returns the list to store.
     pub fn result(&self, elements: &Texts, order: &[usize], values: &[Texts]) -> Texts {
         let mut result = Texts::default();
         self.for_each(elements, order, values, |part| result.push(Some(part.unwrap_or_default())));
@@ -434,7 +440,7 @@ fn push_members(set: SetRef<'_>, wanted: Range<usize>, elements: &mut Texts) {
     set.iter().skip(wanted.start).take(wanted.len()).for_each(|member| elements.push_item(member));
 }
 
-/// A number as `strtod` reads it; nothing at all is 0.
+/// Parses a number as `strtod` does. An empty string is 0.
 fn number(text: &[u8]) -> Option<f64> {
     let text = super::error::c_string(text);
     if text.is_empty() {
@@ -444,10 +450,11 @@ fn number(text: &[u8]) -> Option<f64> {
     parse_f64(&text[blanks..])
 }
 
-/// Values of so many bytes are kept once, however many elements name them: a list may have the same element a million times.
+/// Values of at least this size are stored once, however many elements reference them. A list may repeat one element a
+/// million times.
 const KEPT_ONCE_BYTES: usize = 64;
 
-/// The values that a pattern leads to, for each of the elements.
+/// Looks up the pattern's value for each of `elements`.
 pub fn look_up_all<'a>(keys: &mut KeyView<'_>, pattern: &Pattern, elements: impl Iterator<Item = &'a [u8]>) -> Texts {
     let (mut values, mut key) = (Texts::default(), Vec::new());
     let mut kept: HashMap<&[u8], usize> = HashMap::new();
@@ -466,7 +473,7 @@ pub fn look_up_all<'a>(keys: &mut KeyView<'_>, pattern: &Pattern, elements: impl
     values
 }
 
-/// Appends the value of a key that a pattern leads to: a string, or a field of a hash.
+/// Appends the value of a pattern key: a string, or a field of a hash.
 fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mut Texts) {
     let now_ms = keys.now_ms();
     match field {
@@ -485,28 +492,30 @@ fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mu
     }
 }
 
-/// Elements of a stored result that replicas are told in one command.
+/// Elements of a stored result per propagated command.
 const TOLD_TOGETHER: usize = 64 * 1024;
 
-/// Calls `tell` with each command that replicas are told of a stored result; how many they are [`told`] says. Not the call of SORT: elements of the same
-/// weight stay in the order that a set had them in, which is another one on each node, and a replica still sees keys whose time has passed until it is told
-/// to remove them.
-pub fn tell_stored(key: &[u8], result: &Texts, mut tell: impl FnMut(&[&[u8]])) {
-    tell(&[b"DEL", key]);
-    let together = chunk_elements(TOLD_TOGETHER, &[key]);
-    for from in (0..result.len()).step_by(together) {
-        let elements = (from..result.len().min(from + together)).map(|at| result.element(at));
+/// Calls `emit` with each command that propagates a stored result. [`propagated_command_count`] returns their number.
+///
+/// SORT itself is not propagated. Elements of equal weight keep the set's order, which differs between nodes, and a
+/// replica still sees expired keys until the primary deletes them.
+pub fn tell_stored(key: &[u8], result: &Texts, mut emit: impl FnMut(&[&[u8]])) {
+    emit(&[b"DEL", key]);
+    let chunk_len = chunk_elements(TOLD_TOGETHER, &[key]);
+    for from in (0..result.len()).step_by(chunk_len) {
+        let elements = (from..result.len().min(from + chunk_len)).map(|at| result.element(at));
         let words: Vec<&[u8]> = [&b"RPUSH"[..], key].into_iter().chain(elements).collect();
-        tell(&words);
+        emit(&words);
     }
 }
 
-/// How many commands [`tell_stored`] has.
+/// Returns the number of commands that [`propagate_stored`] emits.
 pub fn told(key: &[u8], result: &Texts) -> usize {
     1 + result.len().div_ceil(chunk_elements(TOLD_TOGETHER, &[key]))
 }
 
-/// Replaces what is at the key with a list of the texts; none leave nothing there. Replies how many they are.
+/// Replaces the value at `key` with `result` as a list, or deletes the key if `result` is empty. Replies with the
+/// length.
 pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &Texts) {
     let len = result.len();
     if len > 0 {
@@ -546,7 +555,7 @@ pub fn sort_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, Variant::ReadOnly)
 }
 
-/// All keys are here.
+/// Runs a SORT whose keys are all local.
 fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, variant: Variant) -> Outcome {
     let mut query = Query::parse(args, variant)?;
     query.in_script = ctx.in_script;

@@ -1,5 +1,5 @@
-//! What the command table says of a command. COMMAND and its subcommands, ACL categories, arity errors, key extraction and routing
-//! all come from these fields.
+//! The types of a command table entry. COMMAND and its subcommands, ACL categories, arity errors, key extraction and
+//! routing all derive from these fields.
 
 use super::keys::KeyRange;
 use super::{Ctx, Outcome};
@@ -8,9 +8,9 @@ use crate::resp::Args;
 /// One command or subcommand.
 #[derive(Clone, Copy)]
 pub struct Command {
-    /// Lower case; of a subcommand its own word only (`set` for `config|set`).
+    /// The lower-case name. For a subcommand, only its own word (`set` for `config|set`).
     pub name: &'static str,
-    /// Number of arguments with the name(s); negative: at least that many.
+    /// Number of arguments, including the command and subcommand names. A negative value is a minimum.
     pub arity: i16,
     pub flags: Flags,
     pub keys: &'static [KeySpec],
@@ -20,7 +20,8 @@ pub struct Command {
     pub since: &'static str,
     pub complexity: &'static str,
     pub summary: &'static str,
-    /// The arguments behind the name, as the Redis command pages write them: `key [NX | XX] [EX seconds | PX milliseconds]`.
+    /// The arguments after the name, in the notation of the Redis command pages: `key [NX | XX] [EX seconds | PX
+    /// milliseconds]`.
     pub syntax: &'static str,
     pub tips: &'static [&'static str],
     pub deprecated: Option<Deprecated>,
@@ -28,7 +29,7 @@ pub struct Command {
     pub subcommands: &'static [Command],
 }
 
-/// Since when a command should no longer be used, and what to use instead.
+/// The version that deprecated a command, and its replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deprecated {
     pub since: &'static str,
@@ -36,7 +37,7 @@ pub struct Deprecated {
 }
 
 impl Command {
-    /// A command without flags, keys and documentation; the table adds them with the methods below.
+    /// Creates a command without flags, keys or documentation. The table adds them with the builder methods.
     pub const fn new(name: &'static str, arity: i16, group: Group, handler: Handler) -> Command {
         Command {
             name,
@@ -68,7 +69,7 @@ impl Command {
         self
     }
 
-    /// Whether its reply may tell a client what the keys hold, as that of EXEC does.
+    /// Returns whether the reply may reveal keyspace data to a client. This includes EXEC.
     pub fn tells_of_data(&self) -> bool {
         self.flags.has(Flags::READONLY) || self.flags.has(Flags::WRITE) || self.group == Group::Transactions
     }
@@ -104,13 +105,13 @@ impl Command {
         self
     }
 
-    /// Whether a call with `count` arguments, names included, has the right number of them.
+    /// Returns whether `count` arguments, including the names, satisfy the arity.
     #[inline]
     pub const fn takes(&self, count: usize) -> bool {
         if self.arity >= 0 { count == self.arity as usize } else { count >= self.arity.unsigned_abs() as usize }
     }
 
-    /// All ACL categories: the explicit ones and those that follow from flags and group.
+    /// Returns all ACL categories: the explicit ones and those derived from flags and group.
     pub const fn categories(&self) -> Acl {
         let mut acl = self.acl.or(if self.flags.has(Flags::FAST) { Acl::FAST } else { Acl::SLOW });
         let derived = [
@@ -148,8 +149,8 @@ impl Command {
         }
     }
 
-    /// First, last and step of the keys as COMMAND INFO has shown them since before key specifications: the contiguous
-    /// index ranges taken together, zeros when there are none. A negative last counts from the end.
+    /// Returns the legacy (first, last, step) key fields of COMMAND INFO, which predate key specifications. Contiguous
+    /// index ranges are merged; without any, all three are zero. A negative last counts from the end.
     pub const fn legacy_key_range(&self) -> (i64, i64, i64) {
         let (mut first, mut last, mut step) = (0, 0, 0);
         let mut i = 0;
@@ -171,18 +172,18 @@ impl Command {
     }
 }
 
-/// Who executes a command.
+/// How a command is executed.
 #[derive(Clone, Copy)]
 pub enum Handler {
-    /// Runs to its end over the keys it names, on the core that owns them.
+    /// A function that runs to completion over the keys it names, on the shard that owns them.
     Data(fn(&mut Ctx<'_>, &Args<'_>) -> Outcome),
-    /// Concerns the connection, several cores or the whole server; `shard/` knows how.
+    /// A command that involves the connection, several shards or the whole server. `shard/` implements it.
     Server(Server),
-    /// Only its subcommands do something.
+    /// A command that only groups subcommands.
     Container,
 }
 
-/// The commands that are more than a function over keys. `shard/` has one function for each.
+/// The commands that are not plain functions over keys. `shard/` has one function for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
     // connection
@@ -216,7 +217,7 @@ pub enum Server {
     Subscribe,
     Sunsubscribe,
     Unsubscribe,
-    // several cores
+    // several shards
     ClusterScan,
     DbSize,
     FlushAll,
@@ -259,7 +260,7 @@ pub enum Server {
     WaitAof,
 }
 
-/// A set of command flags; names as COMMAND INFO prints them.
+/// A set of command flags, named as in COMMAND INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(pub u32);
 
@@ -287,7 +288,8 @@ impl Flags {
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 19);
     /// Not printed by COMMAND INFO: a command for the server's own developers (`syscmd` in COMMAND DOCS).
     pub const SYSCMD: Flags = Flags(1 << 29);
-    /// Ours, not printed: waits until all earlier commands of its connection have answered (design: contract of a pipeline).
+    /// Specific to Basalt and not printed: the command waits until all earlier commands on its connection have replied
+    /// (see the pipeline contract in the design).
     pub const BARRIER: Flags = Flags(1 << 30);
 
     #[inline]
@@ -303,13 +305,13 @@ impl Flags {
         Flags(self.0 & !other.0)
     }
 
-    /// The names COMMAND INFO prints, in its order.
+    /// Returns the names that COMMAND INFO prints, in its order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         FLAG_NAMES.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| *name)
     }
 }
 
-/// `may_replicate` is missing on purpose: Redis keeps it to itself.
+/// `may_replicate` is deliberately missing, because Redis does not print it.
 const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::WRITE, "write"),
     (Flags::READONLY, "readonly"),
@@ -380,12 +382,12 @@ impl Acl {
         self.0 & other.0 == other.0
     }
 
-    /// The category of this name, without its `@`, in any case.
+    /// Finds a category by its name without `@`, ignoring case.
     pub fn by_name(name: &[u8]) -> Option<Acl> {
         ACL_NAMES.iter().find(|(_, known)| known.as_bytes().eq_ignore_ascii_case(name)).map(|(acl, _)| *acl)
     }
 
-    /// The names, without `@`, in the order COMMAND INFO prints them.
+    /// Returns the names without `@`, in the order that COMMAND INFO prints them.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         ACL_NAMES.iter().filter(move |(acl, _)| self.has(*acl)).map(|(_, name)| *name)
     }
@@ -415,7 +417,7 @@ const ACL_NAMES: &[(Acl, &str)] = &[
     (Acl::SCRIPTING, "scripting"),
 ];
 
-/// The group of the command's documentation.
+/// The documentation group of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     Generic,
@@ -438,7 +440,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// The name COMMAND DOCS prints.
+    /// Returns the name that COMMAND DOCS prints.
     pub const fn name(self) -> &'static str {
         match self {
             Group::Generic => "generic",
@@ -462,20 +464,20 @@ impl Group {
     }
 }
 
-/// Where a command's keys are (COMMAND INFO, key specifications).
+/// A key specification, as in COMMAND INFO: the position of a command's keys.
 #[derive(Clone, Copy)]
 pub struct KeySpec {
     pub begin: BeginSearch,
     pub find: FindKeys,
     pub access: KeyAccess,
-    /// What else COMMAND INFO has to say of these keys.
+    /// The `notes` field of COMMAND INFO.
     pub notes: Option<&'static str>,
-    /// Of keys behind options: finds them, and is the function that the handler uses, too. A search for the option's word, which is what
-    /// COMMAND INFO describes, would take a key or a member of that name for it.
+    /// Finds keys that follow an option, with the same function that the handler uses. The keyword search that COMMAND
+    /// INFO describes would mistake a key or member with the same name for the option.
     pub parser: Option<KeyParser>,
 }
 
-/// The keys that a call names in its options; `None` without any.
+/// A function that returns the keys named in a call's options, or `None` if there are none.
 pub type KeyParser = fn(&Args<'_>) -> Option<KeyRange>;
 
 impl KeySpec {
@@ -489,7 +491,7 @@ impl KeySpec {
         KeySpec::new(BeginSearch::Index(first), FindKeys::Range { last, step, limit: 0 }, access)
     }
 
-    /// As many keys from argument `count + 1` on as argument `count` says.
+    /// A key count at argument `count`, followed by that many keys.
     pub const fn counted(count: u8, access: KeyAccess) -> KeySpec {
         KeySpec::new(BeginSearch::Index(count), FindKeys::Counted { count: 0, first: 1, step: 1 }, access)
     }
@@ -498,7 +500,8 @@ impl KeySpec {
         KeySpec { begin, find, access, notes: None, parser: None }
     }
 
-    /// Keys behind an option. The rest of the specification is only what COMMAND INFO says of them.
+    /// Sets the parser for keys that follow an option. The rest of the specification is then only used for COMMAND
+    /// INFO.
     pub const fn found_by(mut self, parser: KeyParser) -> KeySpec {
         self.parser = Some(parser);
         self
@@ -514,22 +517,23 @@ impl KeySpec {
 pub enum BeginSearch {
     /// At this argument index.
     Index(u8),
-    /// Behind this word, looked for from this argument index on (negative: from the end, backwards).
+    /// After this keyword, searching from this argument index. A negative index searches backwards from the end.
     Keyword(&'static str, i8),
-    /// The arguments alone do not tell, or not in these terms.
+    /// The position cannot be derived from the arguments, or cannot be expressed in these terms.
     Unknown,
 }
 
 #[derive(Clone, Copy)]
 pub enum FindKeys {
-    /// Up to `last` (relative to the first key; negative: from the end of the arguments), each `step`-th argument;
-    /// `limit`: 0 and 1 for all, else the part of the arguments that are keys, as in Redis's key specifications.
+    /// Every `step`-th argument up to `last`, which is relative to the first key or, if negative, to the end of the
+    /// arguments. As in Redis, a `limit` above 1 means that only 1/`limit` of the arguments are keys.
     Range {
         last: i8,
         step: u8,
         limit: u8,
     },
-    /// A count at `count`, the first key at `first` (both relative to the begin), each `step`-th argument.
+    /// A key count at `count` and the first key at `first`, both relative to the start position, then every `step`-th
+    /// argument.
     Counted {
         count: u8,
         first: u8,
@@ -538,7 +542,7 @@ pub enum FindKeys {
     Unknown,
 }
 
-/// What is done to the keys; names as COMMAND INFO prints them (`RO access`, ...).
+/// Flags that describe how a command accesses its keys, named as in COMMAND INFO (`RO access`, ...).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyAccess(pub u16);
 
@@ -552,11 +556,12 @@ impl KeyAccess {
     pub const INSERT: KeyAccess = KeyAccess(1 << 6);
     pub const DELETE: KeyAccess = KeyAccess(1 << 7);
     pub const VARIABLE_FLAGS: KeyAccess = KeyAccess(1 << 8);
-    /// No key at all, only routed like one (a shard channel).
+    /// The argument is not a key, but is routed like one (a shard channel).
     pub const NOT_KEY: KeyAccess = KeyAccess(1 << 9);
-    /// Ours, not printed: what is there changes, whatever else is said of the key. Redis says that XREADGROUP only reads.
+    /// Specific to Basalt and not printed: the value is modified, regardless of the other flags. Redis declares
+    /// XREADGROUP as read-only.
     pub const CHANGED: KeyAccess = KeyAccess(1 << 10);
-    /// A client that goes by the specification alone may miss keys.
+    /// A client that relies only on the specification may miss keys.
     pub const INCOMPLETE: KeyAccess = KeyAccess(1 << 11);
 
     pub const fn or(self, other: KeyAccess) -> KeyAccess {
@@ -566,7 +571,7 @@ impl KeyAccess {
     pub const fn has(self, other: KeyAccess) -> bool {
         self.0 & other.0 == other.0
     }
-    /// The names COMMAND INFO and COMMAND GETKEYSANDFLAGS print, in their order.
+    /// Returns the names that COMMAND INFO and COMMAND GETKEYSANDFLAGS print, in their order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         ACCESS_NAMES.iter().filter(move |(access, _)| self.has(*access)).map(|(_, name)| *name)
     }

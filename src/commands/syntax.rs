@@ -1,13 +1,13 @@
-//! The argument trees of COMMAND DOCS, read from the syntax lines of the command table.
+//! Builds the argument trees of COMMAND DOCS from the syntax lines of the command table.
 //!
-//! A line is written as the Redis command pages write theirs:
+//! A line uses the notation of the Redis command pages:
 //!
-//! - `WORD` in capitals is a token, `word` a value; a token takes the values behind it, or the choice behind it
-//! - `[...]` is optional, `<...>` groups, `|` separates alternatives within either
-//! - `...` says that what stands before it within its brackets repeats; `key [key ...]` and `key value [key value ...]` say
-//!   the same of what stands before the bracket, and `[GET x [GET x ...]]` that the token is repeated too
+//! - `WORD` in capitals is a token, and `word` is a value. A token owns the values or the choice that follow it.
+//! - `[...]` is optional, `<...>` groups, and `|` separates alternatives within either.
+//! - `...` repeats everything before it within its brackets. `key [key ...]` and `key value [key value ...]` repeat the
+//!   part before the bracket. `[GET x [GET x ...]]` also repeats the token.
 //!
-//! What the line cannot say follows from tables: the type of a value from its name, the name of a group from what is in it.
+//! Lookup tables supply the rest: a value's type comes from its name, and a group's name from its content.
 
 use std::borrow::Cow;
 
@@ -28,7 +28,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The name COMMAND DOCS prints.
+    /// Returns the name that COMMAND DOCS prints.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Key => "key",
@@ -43,13 +43,13 @@ impl Kind {
         }
     }
 
-    /// Whether an argument of this type consists of others.
+    /// Returns whether an argument of this type contains other arguments.
     pub fn is_group(self) -> bool {
         matches!(self, Kind::OneOf | Kind::Block)
     }
 }
 
-/// Whether an argument may be given several times, and whether its token then is, too.
+/// Whether an argument may be repeated, and whether its token is repeated with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
     Once,
@@ -57,22 +57,22 @@ pub enum Repeat {
     TokenAndValues,
 }
 
-/// One argument, with those it consists of.
+/// One argument, including its nested arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
     pub name: Cow<'static, str>,
-    /// What a hint shows for a single value.
+    /// The text that a client hint shows for a single value.
     pub display: Cow<'static, str>,
     pub kind: Kind,
     pub token: Option<&'static str>,
-    /// Of a key: which of the command's key specifications finds it.
+    /// For a key, the index of the key specification that finds it.
     pub key_spec: Option<usize>,
     pub optional: bool,
     pub repeat: Repeat,
     pub arguments: Vec<Argument>,
 }
 
-/// The arguments of a command. Panics when its syntax line is malformed, which a test rules out.
+/// Returns the arguments of a command. Panics if its syntax line is malformed, which a test rules out.
 pub fn arguments(command: &Command) -> Vec<Argument> {
     match Parser::new(command.syntax).line() {
         Ok(line) => Builder { command, keys: 0 }.sequence(&line),
@@ -173,7 +173,7 @@ fn is_token(word: &str) -> bool {
         || word.starts_with(|c: char| c.is_ascii_uppercase()) && !word.contains(|c: char| c.is_ascii_lowercase())
 }
 
-/// What a token is called that is a symbol.
+/// Returns the argument name for a token that is a symbol.
 fn symbol_name(word: &str) -> Option<&'static str> {
     match word {
         "*" => Some("auto-id"),
@@ -187,14 +187,14 @@ fn symbol_name(word: &str) -> Option<&'static str> {
 
 struct Builder<'a> {
     command: &'a Command,
-    /// How many keys were seen.
+    /// Number of keys seen so far.
     keys: usize,
 }
 
 impl Builder<'_> {
     fn sequence(&mut self, nodes: &[Node]) -> Vec<Argument> {
         let mut arguments = Vec::new();
-        // Where in `nodes` each argument begins, to find what a repetition repeats.
+        // The start index in `nodes` of each argument, to find the arguments that a repetition covers.
         let mut begins = Vec::new();
         let mut i = 0;
         while i < nodes.len() {
@@ -216,14 +216,14 @@ impl Builder<'_> {
         arguments
     }
 
-    /// Makes the arguments from `from` on one that repeats.
+    /// Merges the arguments from index `from` on into one repeating argument.
     fn repeat(&mut self, arguments: &mut Vec<Argument>, from: usize, repeat: Repeat) {
         let mut repeated = one(arguments.split_off(from));
         repeated.repeat = repeat;
         arguments.push(repeated);
     }
 
-    /// The argument at the begin of `nodes`, and how many of them it takes.
+    /// Returns the argument at the start of `nodes`, and the number of nodes it consumes.
     fn argument(&mut self, nodes: &[Node]) -> (Argument, usize) {
         match &nodes[0] {
             Node::Word(word) if is_token(word) => self.behind_token(word, &nodes[1..]),
@@ -250,7 +250,7 @@ impl Builder<'_> {
         }
     }
 
-    /// A token with the values, or else the choice, behind it.
+    /// Builds the argument for a token and the values or choice that follow it.
     fn behind_token(&mut self, token: &'static str, nodes: &[Node]) -> (Argument, usize) {
         let mut values = Vec::new();
         for node in nodes {
@@ -276,7 +276,7 @@ impl Builder<'_> {
             (_, _) => (group(Kind::Block, block_name(Some(token), &values), values), used),
         };
         argument.token = Some(token);
-        // The repetition of the values alone, `ID client-id [client-id ...]`, is within the token's argument.
+        // A repetition of only the values, as in `ID client-id [client-id ...]`, belongs to the token's argument.
         let repeats = matches!(nodes.get(used), Some(Node::Optional(_))) && repetition(nodes, used) == Some(used);
         if repeats {
             argument.repeat = Repeat::Values;
@@ -289,7 +289,7 @@ impl Builder<'_> {
         let name = if word == "ip:port" { "old-format" } else { word };
         let mut argument = leaf(name.into(), word.into(), self.kind(word));
         if argument.kind == Kind::Key {
-            // Keys come in the order of the specifications; the last one finds all that are left.
+            // Keys appear in the order of the specifications. The last specification covers all remaining keys.
             argument.key_spec = Some(self.keys.min(self.command.keys.len() - 1));
             self.keys += 1;
         }
@@ -316,7 +316,8 @@ impl Builder<'_> {
     }
 }
 
-/// How many nodes before `nodes[at]` it says to repeat, when it does: `...` repeats all, `[x y ...]` an `x y` before it.
+/// If `nodes[at]` is a repetition, returns how many preceding nodes it repeats. `...` repeats all; `[x y ...]` repeats
+/// a preceding `x y`.
 fn repetition(nodes: &[Node], at: usize) -> Option<usize> {
     match &nodes[at] {
         Node::More => Some(at),
@@ -345,7 +346,7 @@ fn leaf(name: Cow<'static, str>, display: Cow<'static, str>, kind: Kind) -> Argu
     }
 }
 
-/// One argument for a sequence: itself if it is alone, else a block.
+/// Converts a sequence to one argument: its only element, or else a block.
 fn one(mut arguments: Vec<Argument>) -> Argument {
     match arguments.len() {
         1 => arguments.remove(0),
@@ -357,7 +358,8 @@ fn group(kind: Kind, name: Cow<'static, str>, arguments: Vec<Argument>) -> Argum
     Argument { arguments, ..leaf(name, "".into(), kind) }
 }
 
-/// A value that is shown as `ip:port` is named by its token: a colon is for the eye only. So is that of a negated filter, to tell it from the plain one.
+/// Names an argument after its token in two cases: a value such as `ip:port`, whose colon is for display only, and a
+/// negated filter, which must differ from the plain one.
 fn named_by_token(mut argument: Argument, token: &'static str) -> Argument {
     if argument.display.contains(':') || token.starts_with("NOT-") {
         argument.name = token.to_ascii_lowercase().into();
@@ -365,7 +367,7 @@ fn named_by_token(mut argument: Argument, token: &'static str) -> Argument {
     argument
 }
 
-/// What an alternative begins with.
+/// Returns the first token or name of an alternative.
 fn lead(argument: &Argument) -> &str {
     argument.token.or(argument.arguments.first().map(lead)).unwrap_or(&argument.name)
 }
@@ -426,7 +428,7 @@ const INTEGERS: &[&str] = &[
 /// Values that are floating point numbers wherever they occur.
 const DOUBLES: &[&str] = &["float", "height", "latitude", "longitude", "radius", "score", "width"];
 
-/// ((command, value), type) where the name alone misleads.
+/// ((command, value), type) for values whose name alone gives the wrong type.
 const SPECIAL_KINDS: &[((&str, &str), Kind)] = &[
     (("clusterscan", "cursor"), Kind::String),
     (("incrbyfloat", "increment"), Kind::Double),
@@ -446,7 +448,7 @@ const SPECIAL_KINDS: &[((&str, &str), Kind)] = &[
     (("zincrby", "increment"), Kind::Double),
 ];
 
-/// What a choice is called, by what its alternatives begin with.
+/// The names of choices, keyed by the first words of their alternatives.
 const CHOICE_NAMES: &[(&str, &str)] = &[
     ("AUTH|AUTH2", "authentication"),
     ("key|\"\"", "key-selector"),
@@ -489,7 +491,7 @@ const CHOICE_NAMES: &[(&str, &str)] = &[
     ("id|$", "id-selector"),
 ];
 
-/// What a block is called, by its token or what it begins with.
+/// The names of blocks, keyed by their token or first word.
 const BLOCK_NAMES: &[(&str, &str)] = &[
     ("key", "data"),
     ("parameter", "data"),
@@ -524,7 +526,8 @@ mod tests {
     use super::*;
     use crate::commands::{Group, Handler, KeyAccess, KeySpec, Server, table};
 
-    /// One argument on one line: `name:type`, `=TOKEN`, `#key specification`, `?` optional, `*` and `**` repeated.
+    /// Formats an argument on one line: `name:type`, `=TOKEN`, `#key specification`, `?` optional, `*` and `**`
+    /// repeated.
     fn show(argument: &Argument) -> String {
         let mut text = format!("{}:{}", argument.name, argument.kind.name());
         if let Some(token) = argument.token.filter(|_| argument.kind != Kind::PureToken) {

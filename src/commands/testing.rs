@@ -1,4 +1,4 @@
-//! For tests of command handlers: runs commands, given as lines of words, against a keyspace of their own.
+//! A test harness for command handlers: runs command lines against a private keyspace.
 
 use super::propagation::{Propagated, Propagation};
 use super::{Ctx, Error, Outcome, bitmap, generic, geo, hash, hyperloglog, list, set, sort, stream, string, zset};
@@ -13,10 +13,10 @@ const DEFAULT_BULK_BYTES: u64 = 512 << 20;
 
 const DATABASES: usize = 16;
 
-/// Of the hash function: no reply may depend on it.
+/// The seed of the hash function. No reply may depend on it.
 const SEED: u64 = 0x5eed;
 
-/// A keyspace with a clock that stands still.
+/// A keyspace with a frozen clock.
 pub struct Node {
     pub keyspace: Keyspace,
     policy: Policy,
@@ -25,10 +25,10 @@ pub struct Node {
     pub proto: Proto,
     pub max_bulk_bytes: u64,
     pub encodings: Encodings,
-    /// The changes that all commands so far have counted.
+    /// Total changes counted by all commands so far.
     pub dirty: u64,
     propagation: Propagation,
-    /// Whether handlers are asked what they propagate.
+    /// Whether handlers record what they propagate.
     log_is_on: bool,
 }
 
@@ -51,7 +51,7 @@ impl Node {
         }
     }
 
-    /// Puts an object that the commands here cannot make.
+    /// Stores an object that the commands of this harness cannot create.
     pub fn put(&mut self, key: &str, make: impl FnOnce(&Encodings) -> Object) {
         let value = Value::Object(Box::new(make(&self.encodings)));
         let mut keys = self.keyspace.view(self.db, self.now_ms, &self.policy);
@@ -62,25 +62,25 @@ impl Node {
         self.policy.kind = kind;
     }
 
-    /// The reply to a command that is written like in redis-cli, quotes and escapes included.
+    /// Runs a command written as in redis-cli, including quotes and escapes. Returns the reply.
     pub fn run(&mut self, line: &str) -> Vec<u8> {
         let words = split_quoted(line.as_bytes()).unwrap_or_else(|| panic!("quotes in {line:?}"));
         self.run_args(&words.iter().collect())
     }
 
-    /// The same with a reply that is shown as text.
+    /// Like [`Node::run`], but returns the reply as text.
     pub fn ask(&mut self, line: &str) -> String {
         String::from_utf8_lossy(&self.run(line)).into_owned()
     }
 
-    /// The changes that the command counts.
+    /// Runs a command and returns the number of changes it counted.
     pub fn changes(&mut self, line: &str) -> u64 {
         let before = self.dirty;
         self.run(line);
         self.dirty - before
     }
 
-    /// What the command puts into the write log, as words in quotes where they need them.
+    /// Runs a command and returns the commands it adds to the write log, with words quoted where needed.
     pub fn propagated(&mut self, line: &str) -> Vec<String> {
         self.log_is_on = true;
         let changes = self.changes(line);
@@ -103,7 +103,8 @@ impl Node {
         self.run_attached(owned).to_vec()
     }
 
-    /// The reply with large values still attached. An error reply must be all that the handler wrote.
+    /// Runs a command and returns its reply with large values still attached. Asserts that a failing handler wrote
+    /// nothing else.
     pub fn run_attached(&mut self, owned: &OwnedArgs) -> Out {
         let args = owned.args();
         let mut out = Out::default();
@@ -145,7 +146,7 @@ fn commands_of(mut bytes: &[u8]) -> Vec<Vec<Vec<u8>>> {
 
 type DataHandler = fn(&mut Ctx<'_>, &Args<'_>) -> Outcome;
 
-/// Name, arity as the command table counts it, handler.
+/// (name, arity as in the command table, handler).
 const HANDLERS: &[(&str, i16, DataHandler)] = &[
     ("append", 3, string::append),
     ("bitcount", -2, bitmap::bitcount),

@@ -1,9 +1,9 @@
-//! The flags of several commands taken together, by which a node decides whether a whole block may run.
+//! The combined flags of several commands, from which a node decides whether a whole transaction may run.
 
 use super::{Command, Flags, Handler, Server};
 
-/// What the node's state is held against: the flags that any of some commands has, and those that any of them lacks. Those of no command at all are
-/// never refused.
+/// The flags that any command of a group has, and the flags that any of them lacks. They are checked against the node's
+/// state. The value for an empty group is never rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traits {
     has: Flags,
@@ -14,7 +14,8 @@ impl Traits {
     pub fn of(command: &Command) -> Traits {
         let mut flags = command.flags;
         if matches!(command.handler, Handler::Server(Server::ReplicaOf)) {
-            // Unlike Redis: the way out of a load that does not end must not wait for its end.
+            // Unlike in Redis, REPLICAOF is allowed while loading, because it is the way to abort a load that never
+            // ends.
             flags = flags.without(Flags::NO_ASYNC_LOADING) | Flags::LOADING;
         }
         Traits::of_flags(flags)
@@ -28,17 +29,17 @@ impl Traits {
         Traits { has: self.has | other.has, lacks: self.lacks | other.lacks }
     }
 
-    /// Of any of the commands.
+    /// Returns the flags that any of the commands has.
     pub fn flags(self) -> Flags {
         self.has
     }
 
-    /// The flags that any of the commands lacks.
+    /// Returns the flags that any of the commands lacks.
     pub fn lacking(self) -> Flags {
         self.lacks
     }
 
-    /// Whether a replica would be told of what they do.
+    /// Returns whether any of the commands may be propagated to replicas.
     pub fn propagate(self) -> bool {
         self.has.has(Flags::WRITE) || self.has.has(Flags::MAY_REPLICATE)
     }

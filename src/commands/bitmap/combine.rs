@@ -14,13 +14,13 @@ enum Operation {
     Or,
     Xor,
     Not,
-    /// Bits of the first source that no other has.
+    /// Bits set in the first source and in no other source.
     Diff,
-    /// Bits of the other sources that the first lacks.
+    /// Bits set in any other source but not in the first.
     Diff1,
-    /// Bits of the first source that another has too.
+    /// Bits set in the first source and in at least one other source.
     AndOr,
-    /// Bits that exactly one source has.
+    /// Bits set in exactly one source.
     One,
 }
 
@@ -73,7 +73,7 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Stores the result as bytes: as in Redis it is neither an integer nor `embstr`, however short it is.
+/// Stores the result with `raw` encoding. As in Redis, it is never an integer or `embstr`, however short it is.
 fn store(ctx: &mut Ctx<'_>, key: &[u8], result: Vec<u8>) -> Outcome {
     if result.len() > EMBEDDED_BYTES {
         ctx.keys.set_string(key, NewStr::Take(Bytes::from(result)), Expiry::None);
@@ -85,7 +85,7 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], result: Vec<u8>) -> Outcome {
 }
 
 fn combine(ctx: &mut Ctx<'_>, operation: Operation, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    // `excluded`: of ONE the bits seen twice; `others`: the union of all sources but the first.
+    // `excluded`: the bits seen twice, for ONE. `others`: the union of all sources except the first.
     let (mut result, mut excluded, mut others) = (Vec::<u8>::new(), Vec::<u8>::new(), Vec::new());
     for (i, key) in args.iter_from(3).enumerate() {
         let mut digits = itoa::Buffer::new();
@@ -114,7 +114,7 @@ fn combine(ctx: &mut Ctx<'_>, operation: Operation, args: &Args<'_>) -> Result<V
     Ok(result)
 }
 
-/// `result = operator(result, source)`, bytewise; the shorter one counts as filled up with zeroes.
+/// Computes `result = operator(result, source)` bytewise. The shorter operand is padded with zeroes.
 fn apply(result: &mut Vec<u8>, source: &[u8], operator: impl Fn(u8, u8) -> u8) {
     if result.len() < source.len() {
         result.resize(source.len(), 0);

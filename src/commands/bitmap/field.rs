@@ -1,7 +1,7 @@
 //! BITFIELD: integers of 1 to 64 bits anywhere in a string.
 //!
-//! All operations are parsed before the first one runs, so a command with an error changes nothing. The string is made long
-//! enough for the farthest write before the first one.
+//! All operations are parsed before the first one runs, so a command with an error changes nothing. The string is also
+//! grown up front to fit the farthest write.
 
 use super::{BAD_OFFSET, BITS_PER_BYTE, check_offset, with_bit};
 use crate::commands::options::{int, keyword};
@@ -10,7 +10,7 @@ use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
 use crate::types::numbers::parse_i64;
 
-/// What happens to a value that does not fit its field.
+/// The policy for a value that does not fit its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Overflow {
     Wrap,
@@ -26,7 +26,7 @@ impl Overflow {
     }
 }
 
-/// The type of a field: `i1` to `i64`, `u1` to `u63`. A value is held as an i64, which has room for all of them.
+/// The type of a field: `i1` to `i64`, `u1` to `u63`. An `i64` can hold the values of all these types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FieldType {
     signed: bool,
@@ -55,13 +55,13 @@ impl FieldType {
         if self.signed { -(1 << (self.bits - 1)) } else { 0 }
     }
 
-    /// The value that the low bits of `raw` stand for.
+    /// Interprets the low bits of `raw` as a value of this type.
     fn value_of(self, raw: u64) -> i64 {
         let unused = 64 - self.bits;
         if self.signed { (raw << unused) as i64 >> unused } else { ((raw << unused) >> unused) as i64 }
     }
 
-    /// `value` as this type can hold it; `None`: it does not fit, and `overflow` says to fail then.
+    /// Applies the overflow policy to `value`. Returns `None` if it does not fit and the policy is FAIL.
     fn fit(self, value: i128, overflow: Overflow) -> Option<i64> {
         if (self.min()..=self.max()).contains(&value) {
             return Some(value as i64);
@@ -73,16 +73,16 @@ impl FieldType {
         }
     }
 
-    /// What SET is given, as a number to be fitted: for an unsigned field, negative ones are far above its range. So are, for a
-    /// signed one, those more than `i64::MAX` below its maximum: that is how Redis saturates them, and nodes that run the same
-    /// commands must end with the same data.
+    /// Converts the argument of SET to the input for `fit`. For an unsigned field, a negative value counts as far above
+    /// the range. For a signed field, so does a value more than `i64::MAX` below its maximum. Redis saturates this way,
+    /// and nodes that run the same commands must end with the same data.
     fn given(self, value: i64) -> i128 {
         let too_far_below = self.bits < 64 && self.max() - i128::from(value) > i128::from(i64::MAX);
         if !self.signed || too_far_below { i128::from(value as u64) } else { i128::from(value) }
     }
 }
 
-/// What is done to a field.
+/// The action to perform on a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Get,
@@ -90,7 +90,7 @@ enum Action {
     IncrBy(i64, Overflow),
 }
 
-/// An [`Action`]'s name in the command.
+/// The keyword that names an [`Action`] in the command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Word {
     Get,
@@ -104,7 +104,7 @@ impl Word {
         keyword(word, &WORDS)
     }
 
-    /// How many arguments belong to it.
+    /// Returns the number of arguments that follow the keyword.
     fn operands(self) -> usize {
         match self {
             Word::Get => 2,
@@ -116,7 +116,7 @@ impl Word {
 #[derive(Clone, Copy, Debug)]
 struct Operation {
     kind: FieldType,
-    /// Of the field's first bit.
+    /// The offset of the field's first bit.
     offset: u64,
     action: Action,
 }
@@ -155,13 +155,13 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
     let mut overflow = Overflow::Wrap;
     let mut i = 2;
     while i < args.len() {
-        let behind = args.len() - i - 1;
-        if args.is(i, "overflow") && behind >= 1 {
+        let remaining = args.len() - i - 1;
+        if args.is(i, "overflow") && remaining >= 1 {
             overflow = Overflow::parse(args.get(i + 1))?;
             i += 2;
             continue;
         }
-        let word = Word::parse(args.get(i)).filter(|word| behind >= word.operands()).ok_or(Error::Syntax)?;
+        let word = Word::parse(args.get(i)).filter(|word| remaining >= word.operands()).ok_or(Error::Syntax)?;
         let kind = FieldType::parse(args.get(i + 1))?;
         let offset = field_offset(ctx, args.get(i + 2), kind)?;
         let action = match word {
@@ -175,7 +175,7 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
     Ok(operations)
 }
 
-/// An offset in bits, or behind `#` in fields of this type.
+/// Parses an offset in bits or, with a `#` prefix, in fields of this type.
 fn field_offset(ctx: &Ctx<'_>, arg: &[u8], kind: FieldType) -> Result<u64, Error> {
     let (digits, factor) = match arg.strip_prefix(b"#") {
         Some(digits) => (digits, i64::from(kind.bits)),
@@ -223,7 +223,8 @@ fn write(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], last_bit: u64)
         ctx.keys.changed(key);
         ctx.string_event(key, "setbit");
     }
-    // Where OVERFLOW FAIL let nothing be written, the value has grown all the same. Redis counts no change then, and its replicas keep the shorter one.
+    // The value grows even if OVERFLOW FAIL prevented every write. Redis counts no change in that case, so its replicas
+    // keep the shorter value.
     ctx.changed(changes.max(u64::from(grown)));
     ctx.out.array(replies.len());
     for reply in replies {
@@ -235,17 +236,17 @@ fn write(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], last_bit: u64)
     Ok(())
 }
 
-/// The bytes a field touches: at most nine.
+/// Returns the byte range that a field touches: at most nine bytes.
 fn window(operation: &Operation) -> std::ops::RangeInclusive<usize> {
     (operation.offset / BITS_PER_BYTE) as usize..=(operation.last_bit() / BITS_PER_BYTE) as usize
 }
 
-/// How far the field's last bit is from the low end of its window.
+/// Returns the distance from the field's last bit to the low end of its window.
 fn shift(operation: &Operation) -> u32 {
     (BITS_PER_BYTE - 1 - operation.last_bit() % BITS_PER_BYTE) as u32
 }
 
-/// The field's value; what lies behind the end of the string reads as zeroes.
+/// Reads the field. Bits past the end of the string read as zero.
 fn load(bytes: &[u8], operation: &Operation) -> i64 {
     let window =
         window(operation).fold(0_u128, |sum, i| sum << BITS_PER_BYTE | u128::from(bytes.get(i).copied().unwrap_or(0)));

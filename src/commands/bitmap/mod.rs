@@ -1,8 +1,8 @@
 //! The bitmap commands: strings as arrays of bits.
 //!
-//! Bit 0 is the most significant bit of the first byte. Behind a string's end all bits are 0, without bound.
+//! Bit 0 is the most significant bit of the first byte. All bits past the end of a string are 0.
 //!
-//! - here: single bits, counting, searching
+//! - this file: single bits, counting, searching
 //! - `field`: BITFIELD
 //! - `combine`: BITOP
 
@@ -26,7 +26,7 @@ const BITS_PER_BYTE: u64 = 8;
 
 const BAD_OFFSET: Error = Error::text("ERR bit offset is not an integer or out of range");
 
-/// The offset of a bit within the largest string there may be.
+/// Parses a bit offset, which must lie within the maximum string size.
 fn bit_offset(ctx: &Ctx<'_>, arg: &[u8]) -> Result<u64, Error> {
     check_offset(ctx, parse_i64(arg).ok_or(BAD_OFFSET)?)
 }
@@ -35,7 +35,8 @@ fn check_offset(ctx: &Ctx<'_>, offset: i64) -> Result<u64, Error> {
     u64::try_from(offset).ok().filter(|offset| offset / BITS_PER_BYTE < ctx.max_bulk_bytes).ok_or(BAD_OFFSET)
 }
 
-/// The string at `key`, grown (or created) so that it contains the bit at `offset`; and whether that made it longer.
+/// Grows or creates the string at `key` so that it contains the bit at `offset`. Returns the string and whether it
+/// grew.
 fn with_bit<'c>(ctx: &'c mut Ctx<'_>, key: &[u8], offset: u64) -> Result<(&'c mut [u8], bool), Error> {
     let old_len = ctx.keys.string_to_change(key)?.map_or(0, len_of);
     let bytes = ctx.keys.string_bytes_mut(key, (offset / BITS_PER_BYTE) as usize + 1)?;
@@ -43,7 +44,7 @@ fn with_bit<'c>(ctx: &'c mut Ctx<'_>, key: &[u8], offset: u64) -> Result<(&'c mu
     Ok((bytes, grown))
 }
 
-/// The byte of a bit, and the bit's mask in it.
+/// Returns the byte index of a bit, and the bit's mask in that byte.
 fn position(offset: u64) -> (usize, u8) {
     ((offset / BITS_PER_BYTE) as usize, 0x80 >> (offset % BITS_PER_BYTE))
 }
@@ -79,7 +80,7 @@ pub fn setbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// What the ends of a range count.
+/// The unit of a range's start and end.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unit {
     Byte,
@@ -87,7 +88,7 @@ enum Unit {
 }
 
 impl Unit {
-    /// Argument `i`; bytes when there is none.
+    /// Parses argument `i`. Defaults to bytes if it is absent.
     fn parse(args: &Args<'_>, i: usize) -> Result<Unit, Error> {
         match args.opt(i) {
             None => Ok(Unit::Byte),
@@ -97,7 +98,7 @@ impl Unit {
         }
     }
 
-    /// How many of this unit a string of `bytes` has.
+    /// Returns the length, in this unit, of a string of `bytes` bytes.
     fn count(self, bytes: usize) -> u64 {
         match self {
             Unit::Byte => bytes as u64,
@@ -105,7 +106,7 @@ impl Unit {
         }
     }
 
-    /// A range of this unit as a range of bits.
+    /// Converts a range in this unit to a range of bits.
     fn bits(self, range: Range<u64>) -> Range<u64> {
         match self {
             Unit::Byte => range.start * BITS_PER_BYTE..range.end * BITS_PER_BYTE,
@@ -149,21 +150,21 @@ pub fn bitpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let end = args.opt(4).map(int).transpose()?;
     let found = match ctx.keys.string(args.get(1))? {
         Some(value) => find_in_string(value, wanted, start, end, unit),
-        // An endless row of zeroes, whatever part of it is asked for.
+        // A missing key is an endless run of zeroes, regardless of the requested range.
         None => (wanted == bits::Bit::Zero).then_some(0),
     };
     ctx.out.int(found.map_or(-1, |offset| offset as i64));
     Ok(())
 }
 
-/// Where the first `wanted` bit of the range is. Without an end, the zeroes behind the string belong to the range, unless it
-/// starts there.
+/// Returns the offset of the first `wanted` bit in the range. Without `end`, the range includes the zeroes past the end
+/// of the string, unless it also starts past the end.
 fn find_in_string(value: StrRef<'_>, wanted: bits::Bit, start: i64, end: Option<i64>, unit: Unit) -> Option<u64> {
     let mut digits = itoa::Buffer::new();
     let bytes = bytes_of(value, &mut digits);
     let range = unit.bits(clamp_range(start, end.unwrap_or(-1), unit.count(bytes.len()))?);
-    let behind = Some(range.end).filter(|_| end.is_none() && wanted == bits::Bit::Zero);
-    bits::find(bytes, wanted, range).or(behind)
+    let past_end = Some(range.end).filter(|_| end.is_none() && wanted == bits::Bit::Zero);
+    bits::find(bytes, wanted, range).or(past_end)
 }
 
 #[cfg(test)]

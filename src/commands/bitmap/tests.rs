@@ -1,3 +1,5 @@
+//! Tests of the bitmap commands.
+
 use proptest::prelude::*;
 
 use crate::commands::testing::Node;
@@ -17,7 +19,7 @@ fn changes_are_counted_as_redis_counts_them() {
         ("bitfield b get u8 0", 0),
         ("bitfield b set u8 0 1 set u8 8 0", 0),
         ("bitfield b set u8 0 2 incrby u8 8 1 get u8 0", 2),
-        // Growing counts for each write, and once where none took place, for which Redis counts nothing.
+        // Growth counts as one change per write. If nothing was written it counts once, whereas Redis counts nothing.
         ("bitfield b set u8 0 2 set u8 #2 0", 2),
         ("bitfield b overflow fail set u8 #3 300", 1),
         ("bitop not d b", 1),
@@ -30,7 +32,7 @@ fn changes_are_counted_as_redis_counts_them() {
     }
 }
 
-/// As in Redis, the value grows for fields that are not written after all. Replicas have to be told of that, and of nothing else.
+/// As in Redis, the value grows even for fields that end up not being written. Only the growth must be propagated.
 #[test]
 fn a_value_that_grows_does_so_on_replicas() {
     let mut node = Node::new();
@@ -55,7 +57,7 @@ fn bits_are_counted_from_a_start_on() {
     }
 }
 
-/// Redis 7.0 looks for the key first, 7.2 at the arguments.
+/// Redis 7.0 looks up the key first; 7.2 checks the arguments first.
 #[test]
 fn arguments_are_checked_also_without_a_key() {
     const NOT_INTEGER: &str = "-ERR value is not an integer or out of range\r\n";
@@ -89,7 +91,7 @@ fn bits_stay_within_the_limit() {
         ("bitfield b get u8 #2", BAD_OFFSET),
         ("bitfield b get u63 #9223372036854775807", BAD_OFFSET),
         ("strlen b", ":2\r\n"),
-        // As in Redis, it is where a field begins that counts.
+        // As in Redis, the limit applies to the start of a field.
         ("bitfield b set u8 15 255", "*1\r\n:128\r\n"),
         ("strlen b", ":3\r\n"),
     ] {

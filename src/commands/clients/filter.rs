@@ -1,6 +1,7 @@
-//! The filters of CLIENT LIST and CLIENT KILL: those of Valkey 9, which include those of Redis 8.
+//! The filters of CLIENT LIST and CLIENT KILL. They match Valkey 9's, which are a superset of Redis 8's.
 //!
-//! A client must pass all filters. Of a filter that is given twice the last one counts; IDs add up, except in CLIENT KILL ID, as in Redis.
+//! A client must pass all filters. If a filter is given twice, the last one applies. IDs accumulate, except in CLIENT
+//! KILL ID, as in Redis.
 
 use std::mem::discriminant;
 
@@ -10,10 +11,10 @@ use crate::commands::error::c_string;
 use crate::resp::Args;
 use crate::types::numbers::parse_i64;
 
-/// Flags of Valkey that may be asked for and that no client has here: those of import sources and of slot migrations.
+/// Valkey flags that are valid in a filter but never set here: the flags of import sources and slot migrations.
 const ABSENT_FLAGS: &[u8] = b"IiE";
 
-/// What the values of filters are checked against.
+/// The server state that filter values are validated against.
 pub struct Existing<'a> {
     pub databases: usize,
     pub is_user: &'a dyn Fn(&[u8]) -> bool,
@@ -27,24 +28,24 @@ pub(super) enum Subcommand {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Filter {
-    /// Sorted; empty for any client.
+    /// Sorted. Empty matches any client.
     ids: Vec<i64>,
     /// Sorted.
     excluded_ids: Vec<i64>,
     /// At most one of each kind.
     required: Vec<Condition>,
-    /// The same of the `NOT-` forms.
+    /// The conditions of the `NOT-` forms, at most one of each kind.
     excluded: Vec<Condition>,
     skip_me: bool,
 }
 
 impl Filter {
-    /// The client with that address, which may be the one that asks.
+    /// Returns a filter for the client with this address, which may be the calling client.
     pub fn of_address(address: &[u8]) -> Filter {
         Filter { required: vec![Condition::Addr(address.to_vec())], ..Filter::default() }
     }
 
-    /// The filter, and the values of `ID` in the order in which they were given.
+    /// Returns the filter, and the values of `ID` in argument order.
     pub fn parse(args: &Args<'_>, of: Subcommand, existing: &Existing<'_>) -> Result<(Filter, Vec<i64>), Error> {
         let mut filter = Filter { skip_me: of == Subcommand::Kill, ..Filter::default() };
         let mut at = 2;
@@ -53,7 +54,7 @@ impl Filter {
             let mut values = 1;
             match args.get(at).to_ascii_lowercase().as_slice() {
                 b"id" if of == Subcommand::List => {
-                    // Redis takes any number here.
+                    // Redis accepts any number here.
                     let ids: Vec<i64> = args.iter_from(at + 1).map_while(parse_i64).collect();
                     values = ids.len();
                     if values == 0 || at + values + 2 == args.len() {
@@ -70,7 +71,7 @@ impl Filter {
                     values = ids.len();
                     filter.excluded_ids.extend(ids);
                 }
-                // Redis counts the arguments before it looks at the type.
+                // Redis checks the argument count before the type.
                 b"type" if of == Subcommand::List && at + 3 == args.len() => return Err(Error::Syntax),
                 b"skipme" => filter.skip_me = parse_word(value, "yes", "no")?,
                 option => {
@@ -88,7 +89,7 @@ impl Filter {
         Ok((filter, as_given))
     }
 
-    /// `me` is the ID of the client that asks.
+    /// Returns whether `client` passes the filter. `me` is the ID of the calling client.
     pub fn matches(&self, client: &ClientInfo, me: u64) -> bool {
         let is_among = |ids: &[i64]| ids.binary_search(&(client.id as i64)).is_ok();
         (self.ids.is_empty() || is_among(&self.ids))
@@ -110,16 +111,16 @@ enum Condition {
     LibName(Vec<u8>),
     LibVer(Vec<u8>),
     Database(usize),
-    /// All of these letters.
+    /// The client has all of these flag letters.
     Flags(Vec<u8>),
     Capabilities(Vec<u8>),
-    /// At least so many seconds.
+    /// The minimum age in seconds.
     Age(u64),
     Idle(u64),
 }
 
 impl Condition {
-    /// `option` is in lower case.
+    /// Parses one filter. `option` must be in lower case.
     fn parse(option: &[u8], value: &[u8], existing: &Existing<'_>) -> Result<Condition, Error> {
         let is_flag = |letter| ClientFlags::is_letter(letter) || ABSENT_FLAGS.contains(&letter);
         let is_capability = |letter| letter == b'r';
@@ -146,7 +147,7 @@ impl Condition {
     }
 
     fn holds(&self, client: &ClientInfo) -> bool {
-        // An attribute that is not set equals nothing, not even the empty string.
+        // An unset attribute matches nothing, not even the empty string.
         let is = |own: &str, wanted: &[u8]| !own.is_empty() && own.as_bytes() == wanted;
         let has = |own: &str, wanted: &[u8]| wanted.iter().all(|letter| own.as_bytes().contains(letter));
         match self {
@@ -169,7 +170,7 @@ impl Condition {
     }
 }
 
-/// The numbers from that argument on; at least one.
+/// Parses one or more IDs, starting at argument `from`.
 fn positive_ids(args: &Args<'_>, from: usize) -> Result<Vec<i64>, Error> {
     let ids: Vec<i64> = args.iter_from(from).map_while(parse_i64).collect();
     if ids.is_empty() || ids.iter().any(|id| *id <= 0) {
@@ -194,7 +195,7 @@ fn database(option: &str, value: &[u8], databases: usize) -> Result<usize, Error
     number.ok_or_else(|| Error::with(format!("ERR {option} number should be between 0 and {}", databases - 1)))
 }
 
-/// The letters of `value`, each once, so that a long value costs nothing per client.
+/// Returns the distinct letters of `value`, so that a long value adds no cost per client.
 fn letters(what: &str, filter: &str, value: &[u8], is_known: impl Fn(u8) -> bool) -> Result<Vec<u8>, Error> {
     let mut letters = Vec::new();
     for letter in value {

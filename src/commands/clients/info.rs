@@ -1,4 +1,4 @@
-//! What is told of a connection, and CLIENT LIST's line of it.
+//! A snapshot of a connection's state, and its line in CLIENT LIST.
 
 use std::fmt::Write;
 
@@ -28,12 +28,12 @@ impl ClientFlags {
     pub const UNBLOCKED: ClientFlags = ClientFlags(1 << 11);
     pub const CLOSE_NOW: ClientFlags = ClientFlags(1 << 12);
     pub const UNIX_SOCKET: ClientFlags = ClientFlags(1 << 13);
-    /// It has said READONLY.
+    /// The client has sent READONLY.
     pub const READONLY: ClientFlags = ClientFlags(1 << 14);
     pub const NO_EVICT: ClientFlags = ClientFlags(1 << 15);
     pub const NO_TOUCH: ClientFlags = ClientFlags(1 << 16);
 
-    /// In the order in which CLIENT LIST prints them.
+    /// The flag letters, in the order in which CLIENT LIST prints them.
     const LETTERS: [(ClientFlags, char); 17] = [
         (ClientFlags::MONITOR, 'O'),
         (ClientFlags::REPLICA, 'S'),
@@ -62,12 +62,12 @@ impl ClientFlags {
         ClientFlags(self.0 | other.0)
     }
 
-    /// Whether [`ClientFlags::letters`] can show it.
+    /// Returns whether [`ClientFlags::letters`] can produce `letter`.
     pub(super) fn is_letter(letter: u8) -> bool {
         letter == b'N' || Self::LETTERS.iter().any(|(_, known)| *known == char::from(letter))
     }
 
-    /// `N` for none.
+    /// Returns the flag letters, or `N` if no flag is set.
     pub fn letters(self) -> String {
         // A monitor is a kind of replica, but not shown as one.
         let shown =
@@ -76,7 +76,7 @@ impl ClientFlags {
         if letters.is_empty() { "N".into() } else { letters }
     }
 
-    /// What CLIENT LIST TYPE and CLIENT KILL TYPE take the client for. A monitor is a normal client.
+    /// Returns the client's type for CLIENT LIST TYPE and CLIENT KILL TYPE. A monitor is a normal client.
     pub fn client_type(self) -> ClientType {
         if self.has(ClientFlags::MASTER) {
             ClientType::Master
@@ -90,7 +90,7 @@ impl ClientFlags {
     }
 }
 
-/// The kinds of clients that can be asked for.
+/// The client types that the TYPE filter accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientType {
     Normal,
@@ -116,18 +116,18 @@ impl ClientType {
     }
 }
 
-/// What a connection waits for: the `events=` of CLIENT LIST.
+/// The I/O events that a connection waits for: the `events=` field of CLIENT LIST.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Events {
     pub read: bool,
     pub write: bool,
 }
 
-/// One connection, at one moment. Sizes in bytes, times in seconds.
+/// A snapshot of one connection. Sizes are in bytes, times in seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientInfo {
     pub id: u64,
-    /// `ip:port`, or `path:0` of a Unix socket.
+    /// `ip:port`, or `path:0` for a Unix socket.
     pub addr: String,
     pub laddr: String,
     pub fd: i32,
@@ -135,7 +135,7 @@ pub struct ClientInfo {
     pub age: u64,
     pub idle: u64,
     pub flags: ClientFlags,
-    /// CLIENT CAPA redirect.
+    /// Set by CLIENT CAPA redirect.
     pub follows_redirects: bool,
     pub db: usize,
     pub subscriptions: usize,
@@ -152,7 +152,7 @@ pub struct ClientInfo {
     pub reply_buffer_size: usize,
     pub reply_buffer_peak: usize,
     pub output_buffer: usize,
-    /// Replies attached or queued beyond the output buffer, and their memory.
+    /// Number of replies attached or queued beyond the output buffer. `output_memory` is their size.
     pub output_list: usize,
     pub output_memory: usize,
     pub total_memory: usize,
@@ -161,21 +161,21 @@ pub struct ClientInfo {
     pub command: Option<String>,
     /// None before authentication.
     pub user: Option<String>,
-    /// Client that gets the invalidation messages, while tracking.
+    /// ID of the client that receives the invalidation messages, while tracking is on.
     pub redirect: Option<i64>,
     pub proto: Proto,
     pub lib_name: String,
     pub lib_ver: String,
-    /// In the connection's whole life.
+    /// This and the next two counters are totals over the connection's lifetime.
     pub received_bytes: u64,
     pub sent_bytes: u64,
     pub commands: u64,
-    /// The core that holds the connection.
+    /// The shard that owns the connection.
     pub shard: usize,
 }
 
 impl ClientInfo {
-    /// The letters of `capa=`.
+    /// Returns the letters of the `capa=` field.
     pub(super) fn capabilities(&self) -> &'static str {
         if self.follows_redirects { "r" } else { "" }
     }

@@ -1,7 +1,7 @@
-//! The CLIENT family and HELLO without their connections: arguments in, decisions and text out.
+//! Argument parsing and reply formatting for the CLIENT commands and HELLO.
 //!
-//! `shard/` holds the connections. It makes a [`ClientInfo`] of each for CLIENT LIST and KILL, which may come from several cores,
-//! and does what the parsed requests here say.
+//! `shard/` owns the connections and executes the requests parsed here. For CLIENT LIST and CLIENT KILL it builds a
+//! [`ClientInfo`] per connection, possibly on several shards.
 
 mod filter;
 mod info;
@@ -32,7 +32,7 @@ fn proto_number(proto: Proto) -> i64 {
     }
 }
 
-/// Whether a word is `yes` or `no`, in any case; a syntax error otherwise.
+/// Returns true if `word` equals `yes` and false if it equals `no`, ignoring case. Any other word is a syntax error.
 fn parse_word(word: &[u8], yes: &str, no: &str) -> Result<bool, Error> {
     if word.eq_ignore_ascii_case(yes.as_bytes()) {
         Ok(true)
@@ -51,19 +51,19 @@ pub enum Switch {
 }
 
 impl Switch {
-    /// From `on` or `off`.
+    /// Parses `on` or `off`.
     pub fn parse(word: &[u8]) -> Result<Switch, Error> {
         parse_word(word, "on", "off").map(|on| if on { Switch::On } else { Switch::Off })
     }
 }
 
-/// The argument of CLIENT REPLY. Only `On` is answered itself.
+/// The argument of CLIENT REPLY. The command itself gets a reply only for `On`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
     #[default]
     On,
     Off,
-    /// The next command's reply is left out; no effect while replies are off.
+    /// Suppresses the next command's reply. Has no effect while replies are off.
     Skip,
 }
 
@@ -76,18 +76,18 @@ impl ReplyMode {
     }
 }
 
-/// What CLIENT PAUSE holds up.
+/// The commands that CLIENT PAUSE suspends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseMode {
     All,
     Write,
 }
 
-/// CLIENT PAUSE.
+/// The parsed arguments of CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PauseRequest {
     pub mode: PauseMode,
-    /// Unix time; 0 for a timeout of 0, which pauses nobody.
+    /// The end of the pause in Unix milliseconds. It is 0 for a timeout of 0, which pauses no client.
     pub until_ms: i64,
 }
 
@@ -114,14 +114,14 @@ impl PauseRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnblockReason {
     Timeout,
-    /// The waiting command answers with an error.
+    /// The blocked command fails with an error.
     Error,
 }
 
-/// CLIENT UNBLOCK.
+/// The parsed arguments of CLIENT UNBLOCK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnblockRequest {
-    /// An ID that no client has is answered with 0.
+    /// The client to unblock. For an unknown ID the reply is 0.
     pub id: i64,
     pub reason: UnblockReason,
 }
@@ -139,13 +139,13 @@ impl UnblockRequest {
     }
 }
 
-/// Printable ASCII without blanks, so that a line of CLIENT LIST can be split at blanks.
+/// Accepts only printable ASCII without spaces, so that a line of CLIENT LIST can be split at spaces.
 fn attribute(value: &[u8]) -> Option<String> {
     let plain = value.iter().all(|byte| (b'!'..=b'~').contains(byte));
     if plain { String::from_utf8(value.to_vec()).ok() } else { None }
 }
 
-/// A client's name, for CLIENT SETNAME and HELLO; empty removes it.
+/// Parses a client name for CLIENT SETNAME and HELLO. An empty name removes the current one.
 pub fn parse_name(name: &[u8]) -> Result<String, Error> {
     attribute(name).ok_or(Error::text("ERR Client names cannot contain spaces, newlines or special characters."))
 }
@@ -158,7 +158,7 @@ pub enum SetInfo {
 }
 
 impl SetInfo {
-    /// From the option's name and value.
+    /// Parses the option's name and value.
     pub fn parse(option: &[u8], value: &[u8]) -> Result<SetInfo, Error> {
         let set: fn(String) -> SetInfo = if option.eq_ignore_ascii_case(b"lib-name") {
             SetInfo::LibName
@@ -172,17 +172,17 @@ impl SetInfo {
     }
 }
 
-/// What HELLO asks for; to be done in the order of the fields, and nothing of it if authentication fails.
+/// The parsed arguments of HELLO. Apply them in field order, and apply none if authentication fails.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hello<'a> {
     /// User and password.
     pub auth: Option<(&'a [u8], &'a [u8])>,
     pub name: Option<String>,
-    /// None: as before.
+    /// The new protocol, or `None` to keep the current one.
     pub proto: Option<Proto>,
 }
 
-/// HELLO from a client that has to authenticate and did not.
+/// The error for HELLO from a client that must authenticate and has not.
 pub const HELLO_NOAUTH: Error = Error::text(
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> \
      option can be used to authenticate the client and select the RESP protocol version at the same time",
@@ -214,7 +214,7 @@ impl<'a> Hello<'a> {
     }
 }
 
-/// The reply to HELLO; `out` writes in the protocol agreed on.
+/// Writes the reply to HELLO. `out` must already use the negotiated protocol.
 pub fn write_hello(out: &mut Writer<'_>, client_id: u64, mode: Mode, role: &str, zone: &str) {
     out.map(if zone.is_empty() { 7 } else { 8 });
     out.bulk_str("server");

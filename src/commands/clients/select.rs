@@ -1,27 +1,27 @@
-//! Which clients CLIENT LIST shows and CLIENT KILL closes.
+//! Selects the clients that CLIENT LIST shows and CLIENT KILL closes.
 
 use super::ClientInfo;
 use super::filter::{Existing, Filter, Subcommand};
 use crate::commands::Error;
 use crate::resp::{Args, Writer};
 
-/// What CLIENT LIST asks for.
+/// The parsed arguments of CLIENT LIST.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListRequest {
     filter: Filter,
-    /// If there are any, clients are shown in this order, each as often as it is named.
+    /// The requested IDs. If not empty, clients are listed in this order, once per occurrence.
     ids: Vec<i64>,
 }
 
 impl ListRequest {
-    /// From the arguments of CLIENT LIST.
+    /// Parses the arguments of CLIENT LIST.
     pub fn parse(args: &Args<'_>, existing: &Existing<'_>) -> Result<ListRequest, Error> {
         Filter::parse(args, Subcommand::List, existing).map(|(filter, ids)| ListRequest { filter, ids })
     }
 
-    /// The text of the reply, from the clients of all cores; oldest connection first. `me` is the ID of the client that asks.
-    /// `None` if the lines of the IDs, which may be repeated at will, exceed `most_bytes`.
-    pub fn render(&self, mut clients: Vec<ClientInfo>, me: u64, most_bytes: usize) -> Option<String> {
+    /// Renders the reply from the clients of all shards, oldest connection first. `me` is the ID of the calling client.
+    /// Returns `None` if the lines for the requested IDs, which may repeat without limit, exceed `max_bytes`.
+    pub fn render(&self, mut clients: Vec<ClientInfo>, me: u64, max_bytes: usize) -> Option<String> {
         clients.retain(|client| self.filter.matches(client, me));
         clients.sort_by_key(|client| client.id);
         let mut text = String::new();
@@ -32,7 +32,7 @@ impl ListRequest {
             if let Ok(index) = clients.binary_search_by_key(id, |client| client.id as i64) {
                 clients[index].write_line(&mut text);
             }
-            if text.len() > most_bytes {
+            if text.len() > max_bytes {
                 return None;
             }
         }
@@ -40,7 +40,7 @@ impl ListRequest {
     }
 }
 
-/// How CLIENT KILL was written, which decides its reply.
+/// The syntax used for CLIENT KILL, which determines its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KillForm {
     /// `CLIENT KILL addr`.
@@ -49,7 +49,7 @@ pub enum KillForm {
     New,
 }
 
-/// Which clients CLIENT KILL closes.
+/// The parsed arguments of CLIENT KILL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KillRequest {
     pub form: KillForm,
@@ -57,7 +57,7 @@ pub struct KillRequest {
 }
 
 impl KillRequest {
-    /// From the arguments of CLIENT KILL.
+    /// Parses the arguments of CLIENT KILL.
     pub fn parse(args: &Args<'_>, existing: &Existing<'_>) -> Result<KillRequest, Error> {
         match args.len() {
             ..3 => Err(Error::Syntax),
@@ -66,12 +66,12 @@ impl KillRequest {
         }
     }
 
-    /// Whether to close `client`; `me` is the ID of the client that asks.
+    /// Returns whether to close `client`. `me` is the ID of the calling client.
     pub fn matches(&self, client: &ClientInfo, me: u64) -> bool {
         self.filter.matches(client, me)
     }
 
-    /// The reply, with how many clients were closed.
+    /// Writes the reply. `killed` is the number of closed clients.
     pub fn write_reply(&self, out: &mut Writer<'_>, killed: u64) {
         match (self.form, killed) {
             (KillForm::Old, 0) => out.error("ERR No such client"),

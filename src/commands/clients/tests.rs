@@ -1,4 +1,5 @@
-//! Texts here are those of redis-server 7.0.15, or of 7.2 where 7.0 lacks the feature.
+//! Tests of CLIENT and HELLO. The expected texts come from redis-server 7.0.15, or from 7.2 where 7.0 lacks the
+//! feature.
 
 use super::*;
 use crate::resp::{OwnedArgs, written};

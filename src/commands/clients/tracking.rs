@@ -1,4 +1,4 @@
-//! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO: what is asked for, what is refused, and what is told.
+//! Parsing, validation and replies for CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
 use crate::commands::Error;
 use crate::commands::error::c_string;
@@ -22,15 +22,15 @@ pub enum Wanted {
     Off,
 }
 
-/// CLIENT TRACKING.
+/// The parsed arguments of CLIENT TRACKING.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrackingRequest {
-    /// The client that is to get the messages. That it exists is to be seen to before anything else is found wrong.
+    /// ID of the client that should receive the messages. Check that it exists before reporting any other error.
     pub redirect: Option<i64>,
     pub wanted: Result<Wanted, Error>,
 }
 
-/// REDIRECT with a number that no client has.
+/// The error for REDIRECT with an unknown client ID.
 pub const NO_SUCH_REDIRECT: Error = Error::text("ERR The client ID you want redirect to does not exist");
 
 impl TrackingRequest {
@@ -78,18 +78,19 @@ fn parse(args: &Args<'_>, redirect: &mut Option<i64>) -> Result<Wanted, Error> {
 }
 
 impl Options {
-    /// Whether prefixes are meant, which concern keys of all cores.
+    /// Returns whether the client tracks prefixes (BCAST), which cover keys on all shards.
     pub fn is_broadcast(&self) -> bool {
         self.bcast
     }
 
-    /// The settings of a client that had these before, if tracking was on. Where its messages go is left to the caller.
+    /// Returns the client's new settings. `before` holds its previous settings if tracking was on. The caller sets the
+    /// redirect target.
     pub fn apply(self, before: Option<&Settings>) -> Result<Settings, Error> {
         let mode = self.mode(before)?;
         let mut prefixes = before.map(|before| before.prefixes.clone()).unwrap_or_default();
         if mode == Mode::Broadcast {
             self.check_overlap(before)?;
-            // As in Redis, the prefix of all keys comes on top of those of before.
+            // As in Redis, the empty prefix, which matches all keys, is added to the existing prefixes.
             if self.prefixes.is_empty() {
                 prefixes.insert(Vec::new());
             }
@@ -122,11 +123,11 @@ impl Options {
         }
     }
 
-    /// No key may have two prefixes of one client.
+    /// Checks that no key can match two prefixes of one client.
     fn check_overlap(&self, before: Option<&Settings>) -> Result<(), Error> {
         let existing = || before.iter().flat_map(|before| &before.prefixes);
         let Some(first) = first_overlap(existing(), &self.prefixes) else { return Ok(()) };
-        // Redis lets such a request through behind its error unless this is the first prefix, and so answers twice.
+        // Unless this is the first prefix, Redis executes the request after the error, and so replies twice.
         let prefix = &self.prefixes[first];
         let overlaps = |other: &&Vec<u8>| other.starts_with(prefix) || prefix.starts_with(other);
         let (what, other) = match existing().find(overlaps) {
@@ -141,8 +142,8 @@ impl Options {
     }
 }
 
-/// The first of the `new` prefixes that overlaps with another one of them or with a `known` one. Sorted, all that begins with a prefix stands
-/// right behind it.
+/// Returns the index of the first `new` prefix that overlaps another new prefix or a `known` one. In sorted order, all
+/// strings that start with a prefix directly follow it.
 fn first_overlap<'a>(known: impl Iterator<Item = &'a Vec<u8>>, new: &'a [Vec<u8>]) -> Option<usize> {
     const KNOWN: usize = usize::MAX;
     let known = known.map(|prefix| (prefix, KNOWN));
@@ -164,7 +165,7 @@ const OTHER_OPT: Error = Error::text(
      and then re-enabling it with a different mode.",
 );
 
-/// CLIENT CACHING: makes the next command an exception, or says why not.
+/// Handles CLIENT CACHING, which overrides the OPTIN or OPTOUT default for the next command.
 pub fn set_caching(word: &[u8], settings: Option<&mut Settings>) -> Result<(), Error> {
     let Some(settings) = settings else {
         return Err(Error::text(
@@ -185,7 +186,7 @@ pub fn set_caching(word: &[u8], settings: Option<&mut Settings>) -> Result<(), E
     Ok(())
 }
 
-/// CLIENT GETREDIR, and `redir=` of CLIENT LIST.
+/// Returns the value for CLIENT GETREDIR and the `redir=` field of CLIENT LIST.
 pub fn redirection(settings: Option<&Settings>) -> i64 {
     match settings {
         None => -1,
@@ -193,7 +194,7 @@ pub fn redirection(settings: Option<&Settings>) -> i64 {
     }
 }
 
-/// CLIENT TRACKINGINFO.
+/// Writes the reply to CLIENT TRACKINGINFO.
 pub fn write_tracking_info(out: &mut Writer<'_>, settings: Option<&Settings>) {
     let mut flags = Vec::new();
     match settings {
@@ -235,7 +236,7 @@ mod tests {
         let wanted = TrackingRequest::parse(&args(&words).args()).wanted;
         let result = wanted.and_then(|wanted| match wanted {
             Wanted::On(options) => options.apply(before),
-            Wanted::Off => panic!("it says on"),
+            Wanted::Off => panic!("expected tracking to be on"),
         });
         result.map_err(|error| String::from_utf8_lossy(error.message()).into_owned())
     }
@@ -267,7 +268,7 @@ mod tests {
         assert!(reads.noloop && reads.mode == Mode::Reads);
         assert!(refused("bcast", Some(&reads)).starts_with("ERR You can't switch BCAST mode"));
         let optin = on("optin", Some(&reads)).unwrap();
-        assert!(!optin.noloop, "what is not said again is off");
+        assert!(!optin.noloop, "an option that is not repeated is off");
         assert!(refused("optout", Some(&optin)).starts_with("ERR You can't switch OPTIN/OPTOUT mode"));
         let broadcast = on("bcast", None).unwrap();
         assert!(refused("", Some(&broadcast)).starts_with("ERR You can't switch BCAST mode"));
@@ -291,7 +292,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against the plain definition, which compares each with each.
+        /// Checks the result against a naive pairwise comparison.
         #[test]
         fn the_first_overlap(
             known in prop::collection::btree_set("[ab]{0,4}", 0..4),
@@ -323,7 +324,7 @@ mod tests {
         let mut reads = on("", Some(&optin)).unwrap();
         assert!(say("yes", Some(&mut reads)).unwrap_err().starts_with("ERR CLIENT CACHING YES is only valid"));
         let optout = on("optout", Some(&reads)).unwrap();
-        assert!(!optout.remembers(), "what was said before still holds for the next command");
+        assert!(!optout.remembers(), "the earlier CACHING still applies to the next command");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The recorded sessions.
+//! Command sessions and their replies, recorded from Redis.
 
 use super::Session;
 use crate::resp::Proto;

@@ -1,4 +1,4 @@
-//! When keys end: the EXPIRE and TTL families.
+//! Key expiry commands: the EXPIRE and TTL families.
 
 use crate::commands::error::c_string;
 use crate::commands::options::{TimeForm, int};
@@ -25,7 +25,7 @@ pub fn pexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::AtMillis, "pexpireat")
 }
 
-/// Which expiry a key must have for the new one to take its place. NX stands alone, XX may come with either of GT and LT.
+/// The conditions on a key's current expiry for replacing it. NX excludes the others; XX may be combined with GT or LT.
 #[derive(Clone, Copy, Default)]
 struct Conditions {
     nx: bool,
@@ -45,7 +45,7 @@ impl Conditions {
                 (b"lt", &mut conditions.lt),
             ];
             match known.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name)) {
-                Some((_, said)) => *said = true,
+                Some((_, flag)) => *flag = true,
                 None => return Err(unsupported(word)),
             }
         }
@@ -58,7 +58,7 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// No expiry counts as the latest there is.
+    /// Evaluates the conditions. A missing expiry counts as infinitely late.
     fn hold(self, old_ms: Option<u64>, new_ms: i64) -> bool {
         let Some(old_ms) = old_ms else { return !self.xx && !self.gt };
         let (old_ms, new_ms) = (i128::from(old_ms), i128::from(new_ms));
@@ -84,7 +84,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
                 ctx.event(key, "expire");
                 ctx.propagate_with_number(&[b"PEXPIREAT", key], at_ms);
             }
-            // The time is past: the key goes now.
+            // The time is in the past, so the key is deleted immediately.
             Ok(_) | Err(_) => {
                 ctx.keys.remove(key);
                 ctx.event(key, "del");
@@ -134,15 +134,16 @@ fn rounded_seconds(millis: u64) -> u64 {
     millis.saturating_add(500) / 1000
 }
 
-/// -2: no such key; -1: no expiry; else what `tell` makes of the expiry and of now, both in Unix milliseconds.
-fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, tell: fn(u64, u64) -> u64) -> Outcome {
+/// Replies with -2 for a missing key, -1 for no expiry, or else `convert(expiry, now)`. Both inputs are Unix
+/// milliseconds.
+fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64) -> Outcome {
     let key = args.get(1);
-    // Counts as a hit or miss, which asking for the expiry alone does not.
+    // `exists` counts a keyspace hit or miss, which `expire_at_ms` does not.
     let expiry = if ctx.keys.exists(key) { ctx.keys.expire_at_ms(key) } else { None };
     ctx.out.int(match expiry {
         None => -2,
         Some(None) => -1,
-        Some(Some(at_ms)) => tell(at_ms, ctx.keys.now_ms()) as i64,
+        Some(Some(at_ms)) => convert(at_ms, ctx.keys.now_ms()) as i64,
     });
     Ok(())
 }

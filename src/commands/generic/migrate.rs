@@ -10,19 +10,19 @@ use crate::resp::Args;
 
 const KEY: usize = 3;
 const FIRST_OPTION: usize = 6;
-/// In place of a timeout that is not positive.
+/// Replaces a timeout that is not positive.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
 
 const KEY_AND_KEYS: Error =
     Error::text("ERR When using MIGRATE KEYS option, the key argument must be set to the empty string");
 
-/// One option; ranges are of argument indices.
+/// One option. The ranges are argument indices.
 enum Clause {
     Copy,
     Replace,
     Auth(Range<usize>),
     Keys(Range<usize>),
-    /// Everything from a word on that is no option, or lacks its values.
+    /// All remaining arguments, starting at an unknown option or one that lacks its values.
     Invalid(Range<usize>),
 }
 
@@ -44,15 +44,16 @@ fn clauses(args: &Args<'_>) -> impl Iterator<Item = Clause> {
     })
 }
 
-/// MIGRATE host port <key | ""> destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]]
+/// MIGRATE host port <key | ""> destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS
+/// key [key ...]]
 pub struct Options {
-    /// Of the target, which checks it.
+    /// The database number on the target, which validates it.
     pub database: i64,
-    /// The longest time without progress.
+    /// The maximum time without progress.
     pub timeout: Duration,
     pub copy: bool,
     pub replace: bool,
-    /// Indices of the arguments for the target's AUTH; empty without any.
+    /// Indices of the arguments for the target's AUTH. Empty if there are none.
     pub credentials: Range<usize>,
     /// Indices of the keys.
     pub keys: Range<usize>,
@@ -77,18 +78,18 @@ impl Options {
     }
 }
 
-/// The key of a call without KEYS.
+/// Returns the key of a call without KEYS.
 pub fn single_key(args: &Args<'_>) -> Option<KeyRange> {
     (!matches!(clauses(args).last(), Some(Clause::Keys(_)))).then(|| KeyRange::one(KEY))
 }
 
-/// The keys behind KEYS.
+/// Returns the keys after KEYS.
 pub fn listed_keys(args: &Args<'_>) -> Option<KeyRange> {
     let Clause::Keys(keys) = clauses(args).last()? else { return None };
     KeyRange::row(keys).filter(|_| args.get(KEY).is_empty())
 }
 
-/// Indices of credentials, and of what may have been meant as such, ascending.
+/// Returns the indices of credentials, and of arguments that may be misplaced credentials, in ascending order.
 pub fn secrets(args: &Args<'_>) -> Vec<usize> {
     let hidden = clauses(args).flat_map(|clause| match clause {
         Clause::Auth(range) | Clause::Invalid(range) => range,

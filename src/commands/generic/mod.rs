@@ -1,6 +1,6 @@
 //! The commands that work on keys of any type.
 //!
-//! - here: existence, type, removal, renaming and moving, OBJECT, MEMORY USAGE
+//! - this file: existence, type, removal, renaming and moving, OBJECT, MEMORY USAGE
 //! - `expire`: the EXPIRE and TTL families
 //! - `transfer`: COPY, DUMP, RESTORE
 //! - `migrate`: the arguments of MIGRATE
@@ -17,7 +17,7 @@ use super::{Ctx, Error, Outcome, introspect, table};
 use crate::keyspace::{EventClass, Meta};
 use crate::resp::Args;
 
-/// Of MOVE and COPY onto the very same key.
+/// The error for MOVE or COPY with identical source and destination.
 const SAME_OBJECT: Error = Error::text("ERR source and destination objects are the same");
 
 /// DEL key [key ...]
@@ -56,7 +56,7 @@ pub fn touch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// TYPE key
 pub fn type_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    // Counts as a hit or miss, which asking for the kind alone does not.
+    // `exists` counts a keyspace hit or miss, which `kind` does not.
     let kind = if ctx.keys.exists(key) { ctx.keys.kind(key) } else { None };
     ctx.out.simple(kind.map_or("none", |kind| kind.name()));
     Ok(())
@@ -66,7 +66,7 @@ pub fn type_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub fn rename(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (from, to) = (args.get(1), args.get(2));
     require(ctx, from)?;
-    // What has expired there goes first.
+    // Removes the destination first if it has expired.
     ctx.keys.kind(to);
     move_value(ctx, from, to);
     ctx.out.ok();
@@ -89,7 +89,7 @@ fn require(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     ctx.keys.kind(key).map(|_| ()).ok_or(Error::NoSuchKey)
 }
 
-/// Gives the value and expiry of one key to another. To itself: changes nothing.
+/// Moves the value and expiry of `from` to `to`. Does nothing if both are the same key.
 fn move_value(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) {
     if from == to {
         return;
@@ -102,7 +102,7 @@ fn move_value(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) {
     }
 }
 
-/// The database that a MOVE moves to.
+/// Returns the destination database of a MOVE.
 pub fn moved_to(args: &Args<'_>) -> Option<usize> {
     database(usize::MAX, args.get(2)).ok()
 }
@@ -126,10 +126,10 @@ pub fn move_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Replies with what `tell` makes of a key's metadata, or null if there is no such key.
-fn object(ctx: &mut Ctx<'_>, args: &Args<'_>, tell: impl FnOnce(&mut Ctx<'_>, Meta) -> Outcome) -> Outcome {
+/// Replies with the value that `reply` derives from the key's metadata, or null if the key does not exist.
+fn object(ctx: &mut Ctx<'_>, args: &Args<'_>, reply: impl FnOnce(&mut Ctx<'_>, Meta) -> Outcome) -> Outcome {
     match ctx.keys.meta(args.get(2)) {
-        Some(meta) => tell(ctx, meta),
+        Some(meta) => reply(ctx, meta),
         None => {
             ctx.out.null();
             Ok(())
@@ -173,7 +173,7 @@ pub fn object_idletime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     })
 }
 
-/// OBJECT REFCOUNT key. Always 1: keys share no values.
+/// OBJECT REFCOUNT key. Always replies 1, because keys never share values.
 pub fn object_refcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     object(ctx, args, |ctx, _| {
         ctx.out.int(1);
@@ -188,7 +188,8 @@ pub fn object_help(ctx: &mut Ctx<'_>, _args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// MEMORY USAGE key [SAMPLES count]. Nothing is estimated from samples, so their number is checked and not used.
+/// MEMORY USAGE key [SAMPLES count]. The size is not estimated from samples, so the count is validated and then
+/// ignored.
 pub fn memory_usage(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     for i in (3..args.len()).step_by(2) {
         let samples = args.opt(i + 1).filter(|_| args.is(i, "samples")).ok_or(Error::Syntax)?;

@@ -1,3 +1,5 @@
+//! Tests of the generic key commands.
+
 use crate::commands::testing::Node;
 use crate::keyspace::{ExpiryMode, PolicyKind};
 use crate::resp::OwnedArgs;
@@ -8,7 +10,7 @@ fn check(node: &mut Node, steps: &[(&str, &str)]) {
     }
 }
 
-/// The payload of a DUMP reply.
+/// Returns the payload of a DUMP reply.
 fn dumped(node: &mut Node, key: &str) -> Vec<u8> {
     let reply = node.run(&format!("dump {key}"));
     let header_end = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
@@ -114,7 +116,7 @@ fn an_expired_key_in_another_database_is_in_nobodys_way() {
 fn the_farthest_expiry() {
     let mut node = Node::new();
     node.run("set k v");
-    // The largest number of seconds that still is an i64 of milliseconds after now, and one more.
+    // The largest TTL in seconds whose deadline in milliseconds fits in an i64, and then one more.
     let most = (i64::MAX as u64 - Node::START_MS) / 1000;
     check(
         &mut node,
@@ -170,7 +172,7 @@ fn memory_usage_covers_key_and_value() {
     assert!((10_005..20_000).contains(&usage("large")));
 }
 
-/// Payloads of redis-server 7.0.15.
+/// The expected payloads come from redis-server 7.0.15.
 #[test]
 fn dumps_are_those_of_redis() {
     let mut node = Node::new();
@@ -208,14 +210,15 @@ fn restoring_counts_what_it_changed() {
         dirty = node.dirty;
     }
     assert_eq!(node.ask("pexpiretime k"), ":9223372036854775807\r\n");
-    // Counted from now that time does not fit, and is one long ago.
+    // Adding this TTL to the current time overflows, which counts as a time in the past.
     assert_eq!(restore(&mut node, "k", "9223372036854775807", &payload, &["replace"]), "+OK\r\n");
     assert_eq!(node.ask("pexpiretime k"), ":-2\r\n");
     node.max_bulk_bytes = 0;
     assert_eq!(restore(&mut node, "k", "0", &payload, &["replace"]), "-ERR Bad data format\r\n");
 }
 
-/// A stream that is applied late: what set an expiry that is past by now did not remove the key where it ran.
+/// A replica may apply the stream late. An expiry that has passed since then must not remove the key, because it did
+/// not on the primary.
 #[test]
 fn what_comes_late_from_a_primary_removes_nothing_by_time() {
     let mut node = Node::new();

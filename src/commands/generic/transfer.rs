@@ -1,4 +1,4 @@
-//! Values that are copied to other keys, or travel: COPY, DUMP, RESTORE.
+//! Commands that copy or serialize values: COPY, DUMP, RESTORE.
 
 use super::SAME_OBJECT;
 use crate::commands::options::{database, int};
@@ -7,10 +7,10 @@ use crate::keyspace::{EventClass, Taken};
 use crate::rdb;
 use crate::resp::Args;
 
-/// A field of BITFIELD that begins at the end of the longest string makes it longer by up to this.
+/// How far BITFIELD can extend a string past the maximum length, with a field that starts at its end.
 const BEYOND_LONGEST_BYTES: u64 = 8;
 
-/// What happens to a key that is already there.
+/// The policy for a destination key that already exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Existing {
     Keep,
@@ -37,7 +37,7 @@ pub fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The database that a COPY in database `db` copies to.
+/// Returns the destination database of a COPY that runs in database `db`.
 pub fn copied_to(args: &Args<'_>, db: usize) -> usize {
     copy_options(usize::MAX, db, args).map_or(db, |(target, _)| target)
 }
@@ -70,7 +70,7 @@ pub fn dump(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// How long ago, or how often, a restored key counts as accessed.
+/// The access metadata (idle time or frequency) to give a restored key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
     Now,
@@ -97,7 +97,7 @@ impl RestoreOptions {
         Ok(options)
     }
 
-    /// Takes in the option at argument `i`; how many arguments it has.
+    /// Parses the option at argument `i`. Returns the number of arguments it consumes.
     fn take(&mut self, args: &Args<'_>, i: usize) -> Result<usize, Error> {
         let number = args.opt(i + 1);
         match (self.access, number) {
@@ -121,18 +121,18 @@ impl RestoreOptions {
         Ok(1)
     }
 
-    /// The expiry that `ttl_ms` stands for; 0 stands for none.
+    /// Converts `ttl_ms` to an absolute expiry. 0 means no expiry.
     fn expire_at_ms(&self, ttl_ms: u64, now_ms: u64) -> Option<u64> {
         match ttl_ms {
             0 => None,
             _ if self.ttl_is_absolute => Some(ttl_ms),
-            // As in Redis, a sum that no longer fits is a time long ago.
+            // As in Redis, a sum that overflows counts as a time in the past.
             _ => Some(ttl_ms.checked_add(now_ms).filter(|at_ms| *at_ms <= i64::MAX as u64).unwrap_or(0)),
         }
     }
 }
 
-/// A time that was counted from now goes to replicas as the moment it stands for.
+/// Propagates a RESTORE with a relative TTL as one with an absolute time.
 fn propagate_restore(ctx: &mut Ctx<'_>, args: &Args<'_>, options: &RestoreOptions, expire_at_ms: Option<u64>) {
     let Some(at_ms) = expire_at_ms.filter(|_| ctx.propagates() && !options.ttl_is_absolute) else { return };
     let mut digits = itoa::Buffer::new();
@@ -157,7 +157,7 @@ pub fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let value = rdb::restore(payload, longest, ctx.encodings).map_err(|error| Error::text(error.message()))?;
     let expire_at_ms = options.expire_at_ms(ttl_ms, ctx.keys.now_ms());
     if expire_at_ms.is_some_and(|at_ms| ctx.keys.is_past(at_ms)) {
-        // Past already: all that is left to do is what replacing does to the old value.
+        // The expiry has already passed, so the only effect is that REPLACE removes the old value.
         let removed = ctx.keys.discard(key);
         if removed {
             ctx.event(key, "del");

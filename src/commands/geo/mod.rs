@@ -1,6 +1,6 @@
-//! The geo commands: places kept as members of a sorted set whose scores are their geohashes.
+//! The geo commands. Locations are members of a sorted set, with their geohashes as scores.
 //!
-//! - here: GEOADD and what asks for members
+//! - this file: GEOADD and the commands that look up members
 //! - `search`: GEOSEARCH, GEOSEARCHSTORE and the GEORADIUS commands
 
 mod search;
@@ -14,7 +14,7 @@ use crate::resp::{Args, Proto, Writer};
 use crate::types::geo::{Point, Unit};
 use crate::types::numbers::parse_f64;
 
-/// Longitude and latitude, at two arguments.
+/// Parses longitude and latitude from the two arguments starting at `at`.
 fn point(args: &Args<'_>, at: usize) -> Result<Point, Error> {
     let number = |at| parse_f64(args.get(at)).ok_or(Error::NotFloat);
     let (longitude, latitude) = (number(at)?, number(at + 1)?);
@@ -26,7 +26,8 @@ fn unit(arg: &[u8]) -> Result<Unit, Error> {
     Unit::parse(arg).ok_or(Error::text("ERR unsupported unit provided. please use M, KM, FT, MI"))
 }
 
-/// Writes a distance with four decimals, as text in either protocol. Rounded like in Redis: as a whole number of the last decimal, ties to even.
+/// Writes a distance with four decimals, as text in both protocols. Rounds as Redis does: scales to an integer, with
+/// ties to even.
 fn write_distance(out: &mut Writer<'_>, distance: f64) {
     const DECIMALS: usize = 4;
     const UNIT: u64 = 10u64.pow(DECIMALS as u32);
@@ -44,7 +45,7 @@ fn write_distance(out: &mut Writer<'_>, distance: f64) {
     out.bulk(&text[..whole.len() + 1 + DECIMALS]);
 }
 
-/// Writes longitude and latitude, with all their digits up to the seventeenth.
+/// Writes longitude and latitude with up to 17 decimals.
 fn write_point(out: &mut Writer<'_>, point: Point) {
     out.array(2);
     for coordinate in [point.longitude, point.latitude] {
@@ -91,7 +92,7 @@ pub fn geoadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Replicas get a ZADD: no coordinate is rounded twice. The places begin at argument `at`.
+/// Propagates GEOADD as ZADD, so that no coordinate is rounded twice. The locations start at argument `at`.
 fn propagate(ctx: &mut Ctx<'_>, args: &Args<'_>, at: usize, scores: &[f64]) {
     let texts: Vec<String> = scores.iter().map(|score| (*score as u64).to_string()).collect();
     let mut words: Vec<&[u8]> = vec![b"zadd"];

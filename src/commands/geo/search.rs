@@ -1,4 +1,4 @@
-//! GEOSEARCH and GEOSEARCHSTORE, and the GEORADIUS commands that came before them.
+//! GEOSEARCH, GEOSEARCHSTORE and the older GEORADIUS commands.
 
 use std::ops::ControlFlow;
 
@@ -18,24 +18,24 @@ use crate::types::zset::{ScoreBound, ZsetRef};
 
 const NO_SUCH_MEMBER: Error = Error::text("ERR could not decode requested zset member");
 
-/// How a command names the centre and the figure.
+/// How a command specifies the centre and shape of the search area.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReplyFields {
-    /// Longitude, latitude and radius at fixed places.
+    /// Longitude, latitude and radius as positional arguments.
     Radius,
-    /// A member and a radius at fixed places.
+    /// A member and a radius as positional arguments.
     RadiusByMember,
-    /// By options.
+    /// Named options.
     Search,
 }
 
-/// Where results may go.
+/// The destination of the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Target {
     Reply,
-    /// To a key, if STORE or STOREDIST says so.
+    /// The key given by STORE or STOREDIST, if any.
     Option,
-    /// To the key at argument 1.
+    /// The key at argument 1.
     First,
 }
 
@@ -45,13 +45,13 @@ enum Order {
     Descending,
 }
 
-/// The middle of the figure.
+/// The centre of the search area.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Centre {
     Unsaid,
     Place(Point),
     Member(Point),
-    /// A member of a key that is not there.
+    /// FROMMEMBER was given, but the key does not exist.
     Nowhere,
 }
 
@@ -64,16 +64,16 @@ impl Centre {
     }
 }
 
-/// Where the GEORADIUS commands put what they find.
+/// The STORE or STOREDIST option of a GEORADIUS command.
 struct Stored {
-    /// The argument that names the key.
+    /// Index of the destination key argument.
     key: usize,
     /// STOREDIST
     distances: bool,
 }
 
 impl Stored {
-    /// What the options from this argument on say; the last one counts.
+    /// Returns the last STORE or STOREDIST option at or after argument `options`.
     fn find(args: &Args<'_>, options: usize) -> Option<Stored> {
         let (mut found, mut at) = (None, options);
         while at < args.len() {
@@ -90,27 +90,27 @@ impl Stored {
     }
 }
 
-/// Whether there is a COUNT with its number.
+/// Returns whether argument `at` is COUNT followed by a value.
 fn is_count(args: &Args<'_>, at: usize) -> bool {
     at + 1 < args.len() && args.is(at, "count")
 }
 
-/// The first option of GEORADIUS.
+/// Index of the first option of GEORADIUS.
 const RADIUS_OPTIONS: usize = 6;
-/// The first option of GEORADIUSBYMEMBER.
+/// Index of the first option of GEORADIUSBYMEMBER.
 const MEMBER_OPTIONS: usize = 5;
 
-/// The key that GEORADIUS stores to.
+/// Returns the destination key of GEORADIUS.
 pub fn stored_by_radius(args: &Args<'_>) -> Option<KeyRange> {
     Stored::find(args, RADIUS_OPTIONS).map(|stored| KeyRange::one(stored.key))
 }
 
-/// The key that GEORADIUSBYMEMBER stores to.
+/// Returns the destination key of GEORADIUSBYMEMBER.
 pub fn stored_by_member(args: &Args<'_>) -> Option<KeyRange> {
     Stored::find(args, MEMBER_OPTIONS).map(|stored| KeyRange::one(stored.key))
 }
 
-/// What a search is asked for.
+/// The parsed arguments of a search.
 struct Request<'a> {
     centre: Centre,
     figure: Option<(Figure, Unit)>,
@@ -118,7 +118,7 @@ struct Request<'a> {
     with_hash: bool,
     with_coordinates: bool,
     order: Option<Order>,
-    /// Results at most.
+    /// The maximum number of results.
     count: Option<usize>,
     /// ANY
     any: bool,
@@ -127,12 +127,12 @@ struct Request<'a> {
     stores_distance: bool,
 }
 
-/// A number that is a length; `what` names it.
+/// Parses a length. `what` names it in the error.
 fn length(arg: &[u8], what: &str) -> Result<f64, Error> {
     parse_f64(arg).ok_or_else(|| Error::with(format!("ERR need numeric {what}")))
 }
 
-/// A radius and its unit.
+/// Parses a radius and its unit.
 fn circle(args: &Args<'_>, at: usize) -> Result<(Figure, Unit), Error> {
     let radius = length(args.get(at), "radius")?;
     if radius < 0.0 {
@@ -141,7 +141,7 @@ fn circle(args: &Args<'_>, at: usize) -> Result<(Figure, Unit), Error> {
     Ok((Figure::Circle { radius }, unit(args.get(at + 1))?))
 }
 
-/// Width, height and their unit.
+/// Parses a width, a height and their unit.
 fn rectangle(args: &Args<'_>, at: usize) -> Result<(Figure, Unit), Error> {
     let (width, height) = (length(args.get(at), "width")?, length(args.get(at + 1), "height")?);
     if width < 0.0 || height < 0.0 {
@@ -150,7 +150,7 @@ fn rectangle(args: &Args<'_>, at: usize) -> Result<(Figure, Unit), Error> {
     Ok((Figure::Box { width, height }, unit(args.get(at + 2))?))
 }
 
-/// The place of a member.
+/// Returns the location of a member.
 fn place(set: ZsetRef<'_>, member: &[u8]) -> Result<Point, Error> {
     set.score(member).map(Point::of_score).ok_or(NO_SUCH_MEMBER)
 }
@@ -192,7 +192,7 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    /// What stands at fixed places. Returns where the options begin.
+    /// Parses the positional arguments. Returns the index of the first option.
     fn fixed(
         &mut self,
         args: &Args<'a>,
@@ -207,7 +207,7 @@ impl<'a> Request<'a> {
                 self.figure = Some(circle(args, 4)?);
                 return Ok(RADIUS_OPTIONS);
             }
-            // Without a key nothing is asked of member and radius.
+            // If the key is missing, the member and radius are not validated.
             (ReplyFields::RadiusByMember, None) => {}
             (ReplyFields::RadiusByMember, Some(set)) => {
                 self.centre = Centre::Member(place(set, args.get(2))?);
@@ -217,7 +217,8 @@ impl<'a> Request<'a> {
         Ok(MEMBER_OPTIONS)
     }
 
-    /// How many arguments the option at `at` takes; 0 if it is none that all commands have.
+    /// Parses an option that all search commands share. Returns the number of arguments consumed, or 0 for any other
+    /// option.
     fn take_common(&mut self, args: &Args<'a>, at: usize) -> Result<usize, Error> {
         if args.is(at, "withdist") {
             self.with_distance = true;
@@ -248,23 +249,23 @@ impl<'a> Request<'a> {
         target: Target,
         set: Option<ZsetRef<'_>>,
     ) -> Result<usize, Error> {
-        let behind = args.len() - at - 1;
-        if behind >= 1 && args.is(at, "frommember") && !matches!(self.centre, Centre::Place(_)) {
+        let remaining = args.len() - at - 1;
+        if remaining >= 1 && args.is(at, "frommember") && !matches!(self.centre, Centre::Place(_)) {
             self.centre = match set {
                 Some(set) => Centre::Member(place(set, args.get(at + 1))?),
                 None => Centre::Nowhere,
             };
             return Ok(2);
         }
-        if behind >= 2 && args.is(at, "fromlonlat") && !matches!(self.centre, Centre::Member(_) | Centre::Nowhere) {
+        if remaining >= 2 && args.is(at, "fromlonlat") && !matches!(self.centre, Centre::Member(_) | Centre::Nowhere) {
             self.centre = Centre::Place(point(args, at + 1)?);
             return Ok(3);
         }
-        if behind >= 2 && args.is(at, "byradius") && !matches!(self.figure, Some((Figure::Box { .. }, _))) {
+        if remaining >= 2 && args.is(at, "byradius") && !matches!(self.figure, Some((Figure::Box { .. }, _))) {
             self.figure = Some(circle(args, at + 1)?);
             return Ok(3);
         }
-        if behind >= 3 && args.is(at, "bybox") && !matches!(self.figure, Some((Figure::Circle { .. }, _))) {
+        if remaining >= 3 && args.is(at, "bybox") && !matches!(self.figure, Some((Figure::Circle { .. }, _))) {
             self.figure = Some(rectangle(args, at + 1)?);
             return Ok(4);
         }
@@ -299,28 +300,28 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
-    /// A count without ANY asks for the nearest.
+    /// Returns the sort order. COUNT without ANY implies nearest first.
     fn order(&self) -> Option<Order> {
         self.order.or((self.count.is_some() && !self.any).then_some(Order::Ascending))
     }
 }
 
-/// A member that was found.
+/// A member inside the search area.
 #[derive(Clone, Copy, Debug)]
 struct Hit<'s> {
     name: Item<'s>,
     score: f64,
     point: Point,
     distance_m: f64,
-    /// How many were found before it.
+    /// Position in discovery order.
     turn: usize,
 }
 
-/// Looks at all members in the cells that the figure touches, until there are `most`.
-fn search<'s>(set: ZsetRef<'s>, figure: Figure, unit: Unit, centre: Point, most: usize) -> Vec<Hit<'s>> {
+/// Checks the members of all cells that the area overlaps, and stops after `limit` hits.
+fn search<'s>(set: ZsetRef<'s>, figure: Figure, unit: Unit, centre: Point, limit: usize) -> Vec<Hit<'s>> {
     let mut found = Vec::new();
     for cell in figure.cells(unit, centre) {
-        if found.len() >= most {
+        if found.len() >= limit {
             break;
         }
         set.for_each_from(ScoreBound::Included(cell.start), |name, score| {
@@ -331,24 +332,24 @@ fn search<'s>(set: ZsetRef<'s>, figure: Figure, unit: Unit, centre: Point, most:
             if let Some(distance_m) = figure.distance_within(unit, centre, point) {
                 found.push(Hit { name, score, point, distance_m, turn: found.len() });
             }
-            if found.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
     }
     found
 }
 
-/// Leaves the `most` first ones in order. Of the same distance the one that was found first comes first.
-fn sort(found: &mut Vec<Hit<'_>>, order: Order, most: usize) {
+/// Sorts the hits and keeps the first `limit`. Hits at equal distance stay in discovery order.
+fn sort(found: &mut Vec<Hit<'_>>, order: Order, limit: usize) {
     let compare = |a: &Hit<'_>, b: &Hit<'_>| {
         let ascending = a.distance_m.total_cmp(&b.distance_m);
         let by_distance = if order == Order::Ascending { ascending } else { ascending.reverse() };
         by_distance.then(a.turn.cmp(&b.turn))
     };
-    if most == 0 {
+    if limit == 0 {
         found.clear();
-    } else if most < found.len() {
-        found.select_nth_unstable_by(most - 1, compare);
-        found.truncate(most);
+    } else if limit < found.len() {
+        found.select_nth_unstable_by(limit - 1, compare);
+        found.truncate(limit);
     }
     found.sort_unstable_by(compare);
 }
@@ -359,9 +360,9 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: ReplyFields, target: Target) ->
     let set = lookup(keys, source)?;
     let request = Request::parse(args, form, target, set)?;
     let unit = request.figure.map_or(Unit::Metres, |(_, unit)| unit);
-    let most = request.count.filter(|_| request.any).unwrap_or(usize::MAX);
+    let limit = request.count.filter(|_| request.any).unwrap_or(usize::MAX);
     let mut found = match (set, request.centre.point(), request.figure) {
-        (Some(set), Some(centre), Some((figure, unit))) => search(set, figure, unit, centre, most),
+        (Some(set), Some(centre), Some((figure, unit))) => search(set, figure, unit, centre, limit),
         (_, _, _) => Vec::new(),
     };
     let count = request.count.unwrap_or(usize::MAX);
@@ -380,7 +381,7 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: ReplyFields, target: Target) ->
     Ok(())
 }
 
-/// What was found as a sorted set. A member that was found twice, as happens around the whole earth, is in it once.
+/// Converts the hits to a sorted set. Drops duplicates, which occur when the area spans the whole earth.
 fn to_be_stored(found: &[Hit<'_>], unit: Unit, distances: bool) -> Collected {
     let mut result = Collected::default();
     let mut seen = HashSet::with_capacity(found.len());
@@ -422,7 +423,7 @@ pub fn geosearch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, ReplyFields::Search, Target::Reply)
 }
 
-/// GEOSEARCHSTORE destination source, then as GEOSEARCH, and [STOREDIST]
+/// GEOSEARCHSTORE destination source, followed by the arguments of GEOSEARCH and an optional STOREDIST.
 pub fn geosearchstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, ReplyFields::Search, Target::First)
 }
@@ -433,17 +434,17 @@ pub fn georadius(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, ReplyFields::Radius, Target::Option)
 }
 
-/// GEORADIUS_RO: GEORADIUS that stores nothing
+/// GEORADIUS_RO: GEORADIUS without STORE and STOREDIST.
 pub fn georadius_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, ReplyFields::Radius, Target::Reply)
 }
 
-/// GEORADIUSBYMEMBER key member radius M | KM | FT | MI, then as GEORADIUS
+/// GEORADIUSBYMEMBER key member radius M | KM | FT | MI, followed by the options of GEORADIUS.
 pub fn georadiusbymember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, ReplyFields::RadiusByMember, Target::Option)
 }
 
-/// GEORADIUSBYMEMBER_RO: GEORADIUSBYMEMBER that stores nothing
+/// GEORADIUSBYMEMBER_RO: GEORADIUSBYMEMBER without STORE and STOREDIST.
 pub fn georadiusbymember_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, ReplyFields::RadiusByMember, Target::Reply)
 }

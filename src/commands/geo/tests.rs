@@ -1,7 +1,9 @@
+//! Tests of the geo commands.
+
 use crate::commands::testing::Node;
 use crate::resp::Proto;
 
-/// Runs lines one after the other and compares the replies.
+/// Runs the commands in order and checks their replies.
 fn check(node: &mut Node, steps: &[(&str, &str)]) {
     for (line, expected) in steps {
         assert_eq!(node.ask(line), *expected, "{line}");
@@ -10,7 +12,7 @@ fn check(node: &mut Node, steps: &[(&str, &str)]) {
 
 const ADD: &str = "geoadd sicily 13.361389 38.115556 Palermo 15.087269 37.502669 Catania";
 
-/// Replies of redis-server 7.0.15.
+/// The expected replies come from redis-server 7.0.15.
 #[test]
 fn places_of_the_redis_documentation() {
     let mut node = Node::new();
@@ -112,7 +114,7 @@ fn changes_are_counted_as_redis_counts_them() {
     }
 }
 
-/// Searches of any figure find what a look at every place finds.
+/// A search of any shape finds the same members as a full scan.
 #[test]
 fn a_search_finds_what_is_there() {
     let mut node = Node::new();
@@ -137,7 +139,7 @@ fn a_search_finds_what_is_there() {
         let within = (0..400).filter(|n| {
             let distance = node.ask(&format!("geodist both p{n} c km"));
             let distance = distance.lines().nth(1).and_then(|line| line.parse::<f64>().ok());
-            // The centre is in a cell now: some centimetres off.
+            // The stored centre is snapped to a cell, so it is off by a few centimetres.
             distance.is_some_and(|distance| distance < radius - 0.01)
         });
         assert!(found.len() >= within.count(), "{reply}");
@@ -151,7 +153,7 @@ fn distances_have_four_decimals() {
         (0.0, "0.0000"),
         (0.00005, "0.0000"),
         (56.4412578701582, "56.4413"),
-        // One digit up by `printf`.
+        // `printf` would round the last digit up.
         (28_074_432.596_75, "28074432.5968"),
         (46_192_372.747_45, "46192372.7474"),
         (1e15, "1000000000000000.0000"),

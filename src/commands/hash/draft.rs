@@ -1,7 +1,7 @@
-//! A hash that is being changed, in whatever form it is, and becomes a full one when the limits say so.
+//! A mutable view of a hash in either encoding. It converts a compact hash to a full one when it exceeds the limits.
 //!
-//! A compact hash is changed in a copy of its bytes, which is put in its place once, when all is done. Nothing is put if nothing changed, and no key
-//! is made by a command that adds nothing; a hash without fields is no more.
+//! A compact hash is modified in a copy of its bytes, which is stored once at the end. Nothing is stored if nothing
+//! changed, a command that adds no field creates no key, and a hash without fields is deleted.
 
 use crate::commands::scratch::with_scratch;
 use crate::commands::{Ctx, Error};
@@ -11,29 +11,29 @@ use crate::types::hash::{Hash, Limits, Prior, Ttl, compact};
 
 enum DraftEncoding<'a> {
     Compact(&'a mut Vec<u8>),
-    /// It was compact and has passed the limits.
+    /// A hash that was compact and has exceeded the limits.
     Grown(Hash),
     Full(&'a mut Hash),
 }
 
-/// The hash at work.
+/// The hash that a command is modifying.
 pub struct Draft<'a> {
     form: DraftEncoding<'a>,
     limits: Limits,
     changed: bool,
 }
 
-/// What became of the key.
+/// The effect of a command on the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Unchanged,
     Changed,
-    /// The last field is gone, and the key with it.
+    /// The last field was removed, so the key was deleted.
     Removed,
 }
 
 impl Draft<'_> {
-    /// Makes it a full hash if as many fields, or one so long, would not be compact.
+    /// Converts to the full encoding up front if `fields` fields, or one of `texts`, would exceed the compact limits.
     pub fn expect<'n>(&mut self, fields: usize, mut texts: impl Iterator<Item = &'n [u8]>) {
         let fits = self.limits.allow_fields(fields) && texts.all(|text| text.len() <= self.limits.max_bytes);
         if !fits {
@@ -47,7 +47,7 @@ impl Draft<'_> {
         }
     }
 
-    /// What is known of a field.
+    /// Returns the current metadata of a field, or `None` if it does not exist.
     pub fn prior(&self, field: &[u8]) -> Option<Prior> {
         match &self.form {
             DraftEncoding::Compact(bytes) => compact::prior(bytes, field),
@@ -56,7 +56,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Gives the value of a field to `read`, expired or not.
+    /// Passes the value of a field to `read`, even if it has expired.
     pub fn value<R>(&self, field: &[u8], read: impl FnOnce(Option<&[u8]>) -> R) -> R {
         match &self.form {
             DraftEncoding::Compact(bytes) => match compact::get(bytes, field, 0) {
@@ -68,13 +68,13 @@ impl Draft<'_> {
         }
     }
 
-    /// Sets a field; tells what it was, `None` if it is new.
+    /// Sets a field. Returns its previous metadata, or `None` if it is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<Prior> {
         self.changed = true;
         if let DraftEncoding::Compact(bytes) = &mut self.form {
             if self.limits.allow(field, value) {
                 let prior = compact::set(bytes, field, value, ttl);
-                // As in Redis also when nothing was added: the limit may have been lowered.
+                // As in Redis, check this even if no field was added: the limit may have been lowered.
                 if !self.limits.allow_fields(compact::len(bytes)) {
                     self.grow();
                 }
@@ -85,7 +85,7 @@ impl Draft<'_> {
         self.full()?.set(field, value, ttl)
     }
 
-    /// Of a hash that is not compact.
+    /// Returns the full hash, or `None` if the encoding is compact.
     fn full(&mut self) -> Option<&mut Hash> {
         match &mut self.form {
             DraftEncoding::Compact(_) => None,
@@ -94,7 +94,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Takes a field out; whether it was there.
+    /// Deletes a field. Returns whether it existed.
     pub fn delete(&mut self, field: &[u8]) -> bool {
         let prior = match &mut self.form {
             DraftEncoding::Compact(bytes) => compact::delete(bytes, field),
@@ -105,7 +105,7 @@ impl Draft<'_> {
         prior.is_some()
     }
 
-    /// Gives a field an expiry, or takes it away; whether it is there.
+    /// Sets or clears the expiry of a field. Returns whether the field exists.
     pub fn set_expiry(&mut self, field: &[u8], expire_at_ms: Option<u64>) -> bool {
         let prior = match &mut self.form {
             DraftEncoding::Compact(bytes) => compact::set_expiry(bytes, field, expire_at_ms),
@@ -118,7 +118,7 @@ impl Draft<'_> {
 
     fn fate(&self) -> Fate {
         let is_empty = match &self.form {
-            // Whether there is one field tells without counting the others.
+            // Checks for a first field, to avoid counting them all.
             DraftEncoding::Compact(bytes) => compact::fields(bytes).next().is_none(),
             DraftEncoding::Grown(full) => full.is_empty(),
             DraftEncoding::Full(full) => full.is_empty(),
@@ -132,8 +132,8 @@ impl Draft<'_> {
 }
 
 impl Ctx<'_> {
-    /// Lets `work` change the hash at a key, which is an empty one if there is no key, and reply meanwhile; it does neither when it fails.
-    /// `fields`: those that are changed.
+    /// Runs `work` to modify the hash at `key` and write the reply. A missing key is an empty hash. If `work` fails, it
+    /// must have done neither. `fields` are the fields it modifies.
     pub(super) fn change_hash<'n, R>(
         &mut self,
         key: &[u8],
@@ -176,7 +176,7 @@ impl Ctx<'_> {
         })
     }
 
-    /// Raises an event of a hash that was changed, and what follows if it is no more.
+    /// Emits the keyspace event `name` for a modified hash, followed by `del` if the key was removed.
     pub(super) fn tell_of_hash(&mut self, key: &[u8], name: &'static str, fate: Fate) {
         self.hash_event(key, name);
         if fate == Fate::Removed {

@@ -1,4 +1,4 @@
-//! When fields end: the HEXPIRE and HTTL families, as in Redis 7.4.
+//! Hash field expiry: the HEXPIRE and HTTL families, as in Redis 7.4.
 
 use super::draft::{Draft, Fate};
 use super::{Ctx, Held, Outcome, compact};
@@ -31,7 +31,7 @@ pub fn hpexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) -> Outcome {
     let key = args.get(1);
-    // The type is looked at before the arguments.
+    // The type is checked before the arguments.
     ctx.keys.collection_to_change::<Hash>(key)?;
     let at_ms = field_time(form, args.get(2), ctx.keys.now_ms(), command)?;
     let options = ExpireOptions::parse(args, &FIELDS)?;
@@ -56,7 +56,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
 /// The fields that a command has changed.
 pub(super) struct Touched<'a> {
     pub count: u64,
-    /// All of them, if anybody is to be told.
+    /// The changed fields. Only collected if the command is propagated.
     pub fields: Vec<&'a [u8]>,
     kept: bool,
 }
@@ -74,7 +74,7 @@ impl<'a> Touched<'a> {
     }
 }
 
-/// When fields end that are told to.
+/// The expiry to apply to fields: delete them immediately, or expire them at a Unix time in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     Now,
@@ -86,7 +86,7 @@ impl Ending {
         if ctx.keys.is_past(at_ms) { Ending::Now } else { Ending::At(at_ms) }
     }
 
-    /// Lets a field that is there end.
+    /// Applies the expiry to an existing field.
     pub(super) fn apply(self, hash: &mut Draft<'_>, field: &[u8]) {
         match self {
             Ending::Now => drop(hash.delete(field)),
@@ -94,7 +94,7 @@ impl Ending {
         }
     }
 
-    /// Tells clients and replicas of the fields that it was applied to.
+    /// Emits the keyspace events and propagates the change for the `touched` fields.
     pub(super) fn tell(self, ctx: &mut Ctx<'_>, key: &[u8], touched: &Touched<'_>, fate: Fate) {
         if touched.count == 0 {
             return;
@@ -167,10 +167,10 @@ pub fn hpexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, _| at_ms)
 }
 
-/// For each field what `tell` makes of its expiry and of now, both in Unix milliseconds.
-fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, tell: fn(u64, u64) -> u64) -> Outcome {
+/// Replies with `convert(expiry, now)` for each field. Both inputs are Unix milliseconds.
+fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64) -> Outcome {
     let key = args.get(1);
-    // The arguments are looked at behind the type, and what they say before the hash is.
+    // Argument errors are reported after type errors, but the fields are needed before the hash is looked up.
     let fields = FIELDS.first(args, 2);
     let first = fields.clone().unwrap_or(args.len());
     let (now_ms, live_ms) = (ctx.keys.now_ms(), ctx.keys.fields_now_ms());
@@ -187,7 +187,7 @@ fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, tell: fn(u64, u64) -> u
         ctx.out.int(match prior.filter(|prior| prior.is_live(live_ms)) {
             None => NO_FIELD,
             Some(Prior { expire_at_ms: None }) => NO_EXPIRY,
-            Some(Prior { expire_at_ms: Some(at_ms) }) => tell(at_ms, now_ms) as i64,
+            Some(Prior { expire_at_ms: Some(at_ms) }) => convert(at_ms, now_ms) as i64,
         });
     }
     Ok(())

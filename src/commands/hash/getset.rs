@@ -1,4 +1,4 @@
-//! HGETDEL, HGETEX and HSETEX: values and expiries of fields at once, as in Redis 8.0.
+//! HGETDEL, HGETEX and HSETEX, which combine field access with deletion or expiry, as in Redis 8.0.
 
 use super::draft::{Draft, Fate};
 use super::expiry::{Ending, Touched};
@@ -92,8 +92,8 @@ pub fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]
-/// FIELDS numfields field value [field value ...]
+/// HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds |
+/// KEEPTTL] FIELDS numfields field value [field value ...]
 pub fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let options = AddOptions::parse(args, &FIELDS, ctx.keys.now_ms())?;
@@ -126,7 +126,7 @@ pub fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         return Ok(());
     }
     ctx.hash_event(key, "hset");
-    // Replicas are told by commands that are older than this one. Fields that ended at once they need not hear of.
+    // Propagate older commands than HSETEX. Fields that expired immediately need no HSET.
     if propagates && ending != Some(Ending::Now) {
         ctx.propagate_fields(&[b"HSET", key], &options.data().collect::<Vec<_>>());
     }

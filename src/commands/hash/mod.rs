@@ -1,13 +1,14 @@
 //! The hash commands.
 //!
-//! A hash is a run of bytes in its entry while it is small, and a structure of its own when it is not ([`Held`]). Fields that have expired are taken
-//! out before anything else happens to a hash, where that is this node's to do, and passed over by all that reads.
+//! A small hash is packed into its keyspace entry; a large one is a separate structure ([`Held`]). If this node is
+//! responsible for expiry, expired fields are removed before any other access to the hash. All reads skip expired
+//! fields.
 //!
-//! - here: what only reads
-//! - `draft`: a hash that is being changed, in whatever form it is
-//! - `write`: HSET and its relatives
+//! - this file: the read-only commands
+//! - `draft`: a mutable view of a hash in either encoding
+//! - `write`: HSET and the other basic writes
 //! - `random`: HRANDFIELD
-//! - `expiry`: when fields end: the HEXPIRE and HTTL families
+//! - `expiry`: the HEXPIRE and HTTL families
 //! - `getset`: HGETDEL, HGETEX and HSETEX
 
 mod draft;
@@ -28,18 +29,18 @@ use crate::resp::{Args, Writer};
 use crate::types::hash::{Hash, compact, is_live};
 use crate::types::packed::Item;
 
-/// A hash as it is read.
+/// A read-only view of a hash in either encoding.
 type HeldHash<'a> = Held<'a, Hash>;
 
 impl Ctx<'_> {
-    /// A keyspace event of a hash.
+    /// Emits a keyspace event of the hash class.
     #[inline]
     fn hash_event(&mut self, key: &[u8], name: &'static str) {
         self.keys.event(key, EventClass::Hash, name);
     }
 }
 
-/// A value as it is stored.
+/// A borrowed field name or value, in its stored form.
 #[derive(Clone, Copy)]
 enum Value<'a> {
     Item(Item<'a>),
@@ -63,7 +64,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// The value of a field that has not expired.
+/// Returns the value of a field, unless it has expired.
 #[inline]
 fn value_of<'a>(hash: &HeldHash<'a>, field: &[u8], now_ms: u64) -> Option<Value<'a>> {
     match hash {
@@ -72,7 +73,7 @@ fn value_of<'a>(hash: &HeldHash<'a>, field: &[u8], now_ms: u64) -> Option<Value<
     }
 }
 
-/// Fields that have not expired.
+/// Returns the number of unexpired fields.
 fn live_len(hash: &HeldHash<'_>, now_ms: u64) -> usize {
     match hash {
         Held::Packed(bytes) if is_live(compact::earliest_expiry(bytes), now_ms) => compact::len(bytes),
@@ -82,7 +83,7 @@ fn live_len(hash: &HeldHash<'_>, now_ms: u64) -> usize {
     }
 }
 
-/// The fields and values that have not expired.
+/// Iterates over the unexpired fields and their values.
 fn live<'a>(hash: &HeldHash<'a>, now_ms: u64) -> impl Iterator<Item = (Value<'a>, Value<'a>)> {
     let (small, full) = match hash {
         Held::Packed(bytes) => (Some(compact::fields(bytes)), None),
@@ -95,7 +96,7 @@ fn live<'a>(hash: &HeldHash<'a>, now_ms: u64) -> impl Iterator<Item = (Value<'a>
         .chain(full.map(|pair| (Value::Text(pair.field()), Value::Text(pair.value()))))
 }
 
-/// Replies with what `write` makes of the value of a field, argument 2, or of its absence.
+/// Looks up the field named by argument 2 and passes its value, or `None`, to `write` for the reply.
 #[inline]
 fn reply_with_value(ctx: &mut Ctx<'_>, args: &Args<'_>, write: fn(&mut Writer<'_>, Option<Value<'_>>)) -> Outcome {
     let (key, field) = (args.get(1), args.get(2));

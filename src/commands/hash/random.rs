@@ -9,10 +9,10 @@ use crate::keyspace::{Dice, Held};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::hash::{Hash, compact};
 
-/// Of different fields, a third of a hash or more is better picked in passing than by chance.
+/// To pick at least one in this many distinct fields of a hash, a single pass is cheaper than random draws.
 const MANY: usize = 3;
 
-/// What is told of each field.
+/// The content of the reply for each field.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Told {
     Field,
@@ -55,7 +55,7 @@ pub fn hrandfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// A field by chance.
+/// Returns a random field and its value.
 fn pick<'a>(hash: &HeldHash<'a>, now_ms: u64, dice: &mut Dice) -> Option<(Value<'a>, Value<'a>)> {
     match hash {
         Held::Packed(bytes) => {
@@ -75,12 +75,12 @@ fn several(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if count == i64::MIN {
         return Err(NOT_A_COUNT);
     }
-    let told = match args.len() {
+    let content = match args.len() {
         3 => Told::Field,
         4 if args.is(3, "withvalues") => Told::Both,
         _ => return Err(Error::Syntax),
     };
-    if told == Told::Both && count.unsigned_abs() > i64::MAX as u64 / 2 {
+    if content == Told::Both && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(OUT_OF_RANGE);
     }
     let mut dice = ctx.keys.dice();
@@ -94,20 +94,21 @@ fn several(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     };
     let len = live_len(&hash, now_ms);
     if count < 0 {
-        // A replica shows a hash whose fields have all expired until its primary has removed it.
+        // A replica keeps a hash whose fields have all expired until its primary removes it.
         let count = if len == 0 { 0 } else { count.unsigned_abs() };
-        told.head(out, count as usize);
-        repeated(out, told, &hash, now_ms, count, dice);
+        content.head(out, count as usize);
+        repeated(out, content, &hash, now_ms, count, dice);
     } else {
-        different(out, told, &hash, now_ms, (len, len.min(count as usize)), &mut dice);
+        different(out, content, &hash, now_ms, (len, len.min(count as usize)), &mut dice);
     }
     Ok(())
 }
 
-/// So many fields, each of which may come again.
-fn repeated(out: &mut Writer<'_>, told: Told, hash: &HeldHash<'_>, now_ms: u64, count: u64, dice: Dice) {
+/// Writes `count` random fields, which may repeat.
+fn repeated(out: &mut Writer<'_>, content: Told, hash: &HeldHash<'_>, now_ms: u64, count: u64, dice: Dice) {
     let mut fields = Vec::new();
-    // A run of bytes is passed once, not for every pick; and a table with expired fields does not always find one that has not.
+    // Scan a packed hash once instead of once per pick. The list is also the fallback when a random draw from a table
+    // finds only expired fields.
     if let Held::Packed(_) = hash {
         fields.extend(live(hash, now_ms));
     }
@@ -119,11 +120,11 @@ fn repeated(out: &mut Writer<'_>, told: Told, hash: &HeldHash<'_>, now_ms: u64, 
             }
             fields[dice.below(fields.len())]
         });
-        told.write(out, field, value);
+        content.write(out, field, value);
     };
     write_repeated(out, count, dice, draw, |pool| {
         for (field, value) in live(hash, now_ms) {
-            pool.add(|out| told.write(out, field, value));
+            pool.add(|out| content.write(out, field, value));
             if pool.is_full() {
                 break;
             }
@@ -131,16 +132,16 @@ fn repeated(out: &mut Writer<'_>, told: Told, hash: &HeldHash<'_>, now_ms: u64, 
     });
 }
 
-/// So many different fields of `len`.
+/// Writes `count` distinct random fields out of `len`.
 fn different(
     out: &mut Writer<'_>,
-    told: Told,
+    content: Told,
     hash: &HeldHash<'_>,
     now_ms: u64,
     (len, count): (usize, usize),
     dice: &mut Dice,
 ) {
-    told.head(out, count);
+    content.head(out, count);
     if let Held::Full(full) = hash
         && full.len() == len
         && count < len / MANY
@@ -149,19 +150,19 @@ fn different(
         while seen.len() < count {
             match full.random(now_ms, || dice.roll()) {
                 Some(pair) if seen.insert(pair.field().as_ptr()) => {
-                    told.write(out, Value::Text(pair.field()), Value::Text(pair.value()));
+                    content.write(out, Value::Text(pair.field()), Value::Text(pair.value()));
                 }
                 Some(_) => {}
-                None => unreachable!("fields of which none has expired"),
+                None => unreachable!("the hash is not empty and has no expired fields"),
             }
         }
         return;
     }
-    // Each is taken with the chance that is left for it: as many as are wanted, all with the same chance.
+    // Selection sampling: taking each field with probability `wanted / left` yields a uniform sample of the exact size.
     let (mut left, mut wanted) = (len, count);
     for (field, value) in live(hash, now_ms) {
         if dice.below(left) < wanted {
-            told.write(out, field, value);
+            content.write(out, field, value);
             wanted -= 1;
         }
         left -= 1;

@@ -1,8 +1,10 @@
+//! Tests of the hash commands.
+
 use crate::commands::testing::Node;
 use crate::keyspace::ExpiryMode;
 use crate::resp::Proto;
 
-/// Commands and their replies, `\r\n` written as blanks.
+/// Runs commands and checks their replies, with `\r\n` written as a space.
 fn session(node: &mut Node, lines: &[(&str, &str)]) {
     for (line, reply) in lines {
         assert_eq!(node.ask(line).replace("\r\n", " ").trim_end(), *reply, "{line}");
@@ -178,7 +180,7 @@ fn scans_and_random_fields() {
     assert_eq!(seen.len(), 2000);
 }
 
-/// Both forms of a hash with the fields `a`, `b` and `c`.
+/// Runs `test` on both encodings of a hash with the fields `a`, `b` and `c`.
 fn both_forms(test: impl Fn(&mut Node)) {
     for large in [false, true] {
         let mut node = Node::new();
@@ -352,7 +354,7 @@ fn values_and_expiries_at_once() {
 #[test]
 fn what_replicas_are_told() {
     both_forms(|node| {
-        for (line, told) in [
+        for (line, logged) in [
             ("hset h a 1 d 4", &["hset h a 1 d 4"][..]),
             ("hsetnx h a 1", &[]),
             ("hdel h d x", &["hdel h d x"]),
@@ -372,7 +374,7 @@ fn what_replicas_are_told() {
             ("hgetdel h fields 2 a x", &["HDEL h a x"]),
             ("hincrby h b 1", &["hincrby h b 1"]),
         ] {
-            assert_eq!(node.propagated(line), told, "{line}");
+            assert_eq!(node.propagated(line), logged, "{line}");
         }
     });
 }
@@ -396,7 +398,7 @@ fn changes_count_as_in_redis() {
     }
 }
 
-/// Events of a key so far, modifications left out.
+/// Returns the keyspace events so far, without plain modifications.
 fn events(node: &mut Node) -> Vec<&'static str> {
     let taken = node.keyspace.changes.take();
     let name = |what| if let crate::keyspace::What::Event(_, name) = what { Some(name) } else { None };
@@ -462,9 +464,9 @@ fn fields_go_where_that_is_the_nodes_to_do() {
         node.keyspace.set_expiry_mode(ExpiryMode::Own);
         node.now_ms += 1;
         session(node, &[("hget h c", "$-1"), ("exists h", ":0")]);
-        let told = removals(node);
-        assert_eq!(told.len(), 1);
-        let mut words: Vec<&str> = told[0].split(' ').collect();
+        let logged = removals(node);
+        assert_eq!(logged.len(), 1);
+        let mut words: Vec<&str> = logged[0].split(' ').collect();
         words[2..].sort_unstable();
         assert_eq!(words, ["HDEL", "h", "a", "b", "c"]);
     });
@@ -504,7 +506,8 @@ fn many_expired_fields_go_in_steps() {
     }
     node.run("hset h stays 1");
     node.now_ms += 100;
-    // More than one command takes out; what it names is gone in any case, and the rest is not seen.
+    // More fields have expired than one command removes. The fields it names are always removed, and the rest are
+    // invisible.
     session(&mut node, &[("hincrby h f2999 1", ":1"), ("httl h fields 1 f2999", "*1 :-1"), ("hset h f2998 1", ":1")]);
     let keys = node.ask("hkeys h");
     assert!(keys.starts_with("*3\r\n") && keys.contains("stays"), "{keys}");

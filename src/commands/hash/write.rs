@@ -1,4 +1,4 @@
-//! HSET and its relatives.
+//! The basic hash writes: HSET, HMSET, HSETNX, HDEL, HINCRBY and HINCRBYFLOAT.
 
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
@@ -21,7 +21,7 @@ pub fn hmset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Sets fields; how many are new.
+/// Sets the field-value pairs. Returns the number of new fields.
 fn set_pairs(ctx: &mut Ctx<'_>, args: &Args<'_>, command: &str) -> Result<usize, Error> {
     if args.len() % 2 == 1 {
         return Err(Error::arity(command));
@@ -108,7 +108,7 @@ pub fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     })?;
     ctx.hash_event(key, "hincrbyfloat");
     ctx.changed(1);
-    // The sum itself: another machine might round another way.
+    // Propagate the sum itself, because another machine might round differently.
     ctx.propagate_as(&[b"HSET", key, field, sum.as_bytes()]);
     if let Some(at_ms) = expire_at_ms {
         ctx.propagate_field_expiry(key, at_ms, &[field]);
@@ -118,7 +118,7 @@ pub fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 impl Ctx<'_> {
-    /// That these fields expire then.
+    /// Propagates an HPEXPIREAT that expires `fields` at `at_ms`.
     pub(super) fn propagate_field_expiry(&mut self, key: &[u8], at_ms: u64, fields: &[&[u8]]) {
         if !self.propagates() {
             return;
@@ -128,7 +128,7 @@ impl Ctx<'_> {
         self.propagate_as(&[&head, fields].concat());
     }
 
-    /// Something that is done to these fields, `head` before them.
+    /// Propagates a command that consists of `head` followed by `fields`.
     pub(super) fn propagate_fields(&mut self, head: &[&[u8]], fields: &[&[u8]]) {
         if self.propagates() {
             self.propagate_as(&[head, fields].concat());

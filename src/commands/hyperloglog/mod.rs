@@ -1,6 +1,7 @@
-//! The HyperLogLog commands, over string values in Redis's own format (see [`hll`]).
+//! The HyperLogLog commands, on string values in Redis's own format (see [`hll`]).
 //!
-//! PFCOUNT of one key keeps the estimate in the value, as Redis does, and replicas are told to do the same: so values stay equal byte for byte.
+//! As in Redis, PFCOUNT on a single key caches the estimate in the value. It is then propagated, so that replicas keep
+//! byte-identical values.
 
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
@@ -14,7 +15,7 @@ impl From<hll::Error> for Error {
     }
 }
 
-/// The bytes of a string that may be a HyperLogLog; an integer is none.
+/// Returns the bytes of a string that may be a HyperLogLog. An integer cannot be one.
 fn bytes<'a>(value: StrRef<'a>) -> Result<&'a [u8], Error> {
     match value {
         StrRef::Int(_) => Err(hll::Error::NotHyperLogLog.into()),
@@ -24,7 +25,7 @@ fn bytes<'a>(value: StrRef<'a>) -> Result<&'a [u8], Error> {
 }
 
 impl Ctx<'_> {
-    /// Stores a HyperLogLog. Redis never embeds one in its object, however short.
+    /// Stores a HyperLogLog. As in Redis, it is never `embstr`, however short it is.
     fn set_hll(&mut self, key: &[u8], value: &[u8]) -> Outcome {
         self.keys.set_string(key, NewStr::Copy(value), Expiry::Keep);
         if value.len() <= EMBEDDED_BYTES {
@@ -37,19 +38,19 @@ impl Ctx<'_> {
 /// PFADD key [element [element ...]]
 pub fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let most_bytes = ctx.encodings.hll_sparse_max_bytes;
+    let sparse_max_bytes = ctx.encodings.hll_sparse_max_bytes;
     let changes = match ctx.keys.string_to_change(key)? {
         None => {
             let mut value = hll::create();
-            let changes = 1 + add(&mut value, args, most_bytes)?;
+            let changes = 1 + add(&mut value, args, sparse_max_bytes)?;
             ctx.set_hll(key, &value)?;
             changes
         }
         Some(value) => {
             let value = bytes(value)?;
             let encoding = hll::validate(value)?;
-            // Most elements have been seen before, or others that stand for them. The first one that has not is enough to know: in a sparse value
-            // each look may pass all registers, where adding them all soon makes it dense.
+            // Most elements change no register. Stop at the first one that does: each lookup in a sparse value may scan
+            // all registers, whereas adding the elements soon makes it dense.
             let mut changes = false;
             for element in args.iter_from(2) {
                 changes = hll::would_change(value, element)?;
@@ -71,7 +72,7 @@ pub fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                     if let Some(value) = ctx.keys.string_to_change(key)? {
                         scratch.extend_from_slice(bytes(value)?);
                     }
-                    let raised = add(scratch, args, most_bytes)?;
+                    let raised = add(scratch, args, sparse_max_bytes)?;
                     ctx.set_hll(key, scratch)?;
                     Ok::<u64, Error>(raised)
                 })?,
@@ -86,11 +87,11 @@ pub fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Adds the elements from argument 2 on; how many have changed something.
-fn add(value: &mut Vec<u8>, args: &Args<'_>, most_bytes: usize) -> Result<u64, Error> {
+/// Adds the elements starting at argument 2. Returns how many changed a register.
+fn add(value: &mut Vec<u8>, args: &Args<'_>, sparse_max_bytes: usize) -> Result<u64, Error> {
     let mut raised = 0;
     for element in args.iter_from(2) {
-        raised += u64::from(hll::add(value, element, most_bytes)?);
+        raised += u64::from(hll::add(value, element, sparse_max_bytes)?);
     }
     hll::invalidate_cache(value);
     Ok(raised)
@@ -126,7 +127,7 @@ pub fn pfcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// All keys from argument 1 on.
+/// Returns the union of all keys, starting at argument 1.
 fn union_of(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Union, Error> {
     let mut union = Union::default();
     for key in args.iter_from(1) {
@@ -185,7 +186,7 @@ pub fn pfdebug(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Whether the value was not dense.
+/// Converts the value to the dense encoding. Returns whether it was sparse.
 fn make_dense(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
     let Some(value) = ctx.keys.string_to_change(key)? else { return Ok(false) };
     let mut dense = bytes(value)?.to_vec();

@@ -1,6 +1,8 @@
+//! Tests of the HyperLogLog commands.
+
 use crate::commands::testing::Node;
 
-/// Commands and their replies, `\r\n` written as blanks.
+/// Runs commands and checks their replies, with `\r\n` written as a space.
 fn session(node: &mut Node, lines: &[(&str, &str)]) {
     for (line, reply) in lines {
         assert_eq!(node.ask(line).replace("\r\n", " ").trim_end(), *reply, "{line}");
@@ -42,11 +44,12 @@ fn counts_and_merges() {
     assert!(registers.starts_with("*16384\r\n") && registers.matches(":0\r\n").count() == 16384 - 3);
 }
 
-/// If each element were looked for in the sparse value, or the values of a self test stayed sparse, this would take minutes.
+/// This would take minutes if each element were looked up in the sparse value, or if the self test's values stayed
+/// sparse.
 #[test]
 fn a_long_sparse_value_is_passed_only_once() {
     let mut node = Node::new();
-    // Two registers of 1, two of 2, and so on. The first pair that is parted makes the value longer, and so dense.
+    // Two registers of 1, two of 2, and so on. Splitting any pair makes the value longer, and therefore dense.
     let value = [b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80".as_slice(), &[0x81, 0x85].repeat(4096)].concat();
     node.run_args(&[b"set".to_vec(), b"k".to_vec(), value].iter().collect());
     let elements: Vec<String> = (0..300_000).map(|n| n.to_string()).collect();

@@ -38,7 +38,7 @@ pub fn lset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// LINSERT key <BEFORE | AFTER> pivot element
 pub fn linsert(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let behind = match args.get(2) {
+    let pivot_offset = match args.get(2) {
         word if word.eq_ignore_ascii_case(b"after") => 1,
         word if word.eq_ignore_ascii_case(b"before") => 0,
         _ => return Err(Error::Syntax),
@@ -55,14 +55,14 @@ pub fn linsert(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             Some(HeldMut::Packed(packed)) => match compact::find(packed, pivot, Side::Front) {
                 None => false,
                 Some(at) => {
-                    compact::insert(packed, at + behind, text, out);
+                    compact::insert(packed, at + pivot_offset, text, out);
                     ctx.keys.set_packed::<List>(key, out);
                     true
                 }
             },
             Some(HeldMut::Full(list)) => match list.find(pivot, Side::Front) {
                 None => false,
-                Some(at) => list.insert(at + behind as u64, text),
+                Some(at) => list.insert(at + pivot_offset as u64, text),
             },
         })
     })?;
@@ -113,11 +113,11 @@ pub fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if let Some(len) = len_to_change(ctx, key)? {
         let keep = clamped(start, end, len);
         let kept = keep.end - keep.start;
-        // A list of which nothing is kept goes with its key.
+        // If no element is kept, the whole key is deleted instead.
         if kept > 0 && kept < len {
             cut(ctx, key, keep)?;
         }
-        // As in Redis, also where nothing went.
+        // As in Redis, this runs even if no element was removed.
         after_shrinking(ctx, key, "ltrim", if kept == 0 { Left::Nothing } else { Left::Some })?;
         ctx.changed(len - kept);
     }
@@ -125,7 +125,7 @@ pub fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Keeps a part of the list at the key, which is neither nothing nor all of it.
+/// Trims the list at `key` to the range `keep`, which must be neither empty nor the whole list.
 fn cut(ctx: &mut Ctx<'_>, key: &[u8], keep: Range<u64>) -> Outcome {
     with_scratch(|out| {
         match ctx.keys.collection_to_change::<List>(key)? {

@@ -1,13 +1,13 @@
 //! The list commands.
 //!
-//! A small list is packed in its entry, a large one a [`List`] that hangs off it; which one it is follows from `list-max-listpack-size` and from
-//! what is sensible, and only the functions of this file tell them apart. What is read and what is popped goes from there
-//! straight into the reply.
+//! A small list is packed into its keyspace entry; a large one is a separate [`List`]. The choice depends on
+//! `list-max-listpack-size` and on practical size limits, and only the functions in this file make it. Elements that
+//! are read or popped are written directly to the reply.
 //!
-//! - here: what the others are made of, LLEN, LINDEX and LRANGE
-//! - `push`: LPUSH and its relatives
-//! - `pop`: LPOP, LMPOP and their relatives, those that wait for an element included
-//! - `transfer`: LMOVE and its relatives
+//! - this file: shared helpers, LLEN, LINDEX and LRANGE
+//! - `push`: LPUSH and its variants
+//! - `pop`: LPOP, LMPOP and their variants, including the blocking ones
+//! - `transfer`: LMOVE and its variants
 //! - `edit`: LSET, LINSERT, LREM, LTRIM
 //! - `search`: LPOS
 
@@ -34,7 +34,7 @@ use crate::types::Encodings;
 use crate::types::list::{List, Side, compact};
 use crate::types::packed::Item;
 
-/// A list as it is stored, to be read.
+/// A read-only view of a list in either encoding.
 type ListRef<'a> = Held<'a, List>;
 
 fn len_of(list: &ListRef<'_>) -> u64 {
@@ -44,7 +44,7 @@ fn len_of(list: &ListRef<'_>) -> u64 {
     }
 }
 
-/// The length of the list at a key that may be changed; `None` if there is none.
+/// Looks up the list at `key` for writing and returns its length, or `None` if it does not exist.
 fn len_to_change(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<u64>, WrongType> {
     Ok(ctx.keys.collection_to_change::<List>(key)?.map(|list| match list {
         HeldMut::Packed(bytes) => compact::len(bytes) as u64,
@@ -60,20 +60,20 @@ fn write_item(out: &mut Writer<'_>, item: Item<'_>) {
     }
 }
 
-/// Where an element of that index is, counted from the front; below zero it counts from behind the end.
+/// Converts an index to a position from the front. A negative index counts from the end.
 fn position(index: i64, len: u64) -> Option<u64> {
     let position = if index < 0 { len.checked_sub(index.unsigned_abs())? } else { index as u64 };
     (position < len).then_some(position)
 }
 
-/// What LRANGE and LTRIM name, empty where that is nothing.
+/// Returns the positions that LRANGE and LTRIM select. The range may be empty.
 fn clamped(start: i64, end: i64, len: u64) -> Range<u64> {
     let first = if start < 0 { len.saturating_sub(start.unsigned_abs()) } else { start as u64 };
-    let behind = match end {
+    let past_last = match end {
         0.. => len.min(end as u64 + 1),
         _ => (len + 1).saturating_sub(end.unsigned_abs()),
     };
-    if first < behind { first..behind } else { 0..0 }
+    if first < past_last { first..past_last } else { 0..0 }
 }
 
 fn side_of(word: &[u8]) -> Result<Side, Error> {
@@ -102,7 +102,7 @@ fn event(ctx: &mut Ctx<'_>, key: &[u8], name: &'static str) {
     ctx.keys.event(key, EventClass::List, name);
 }
 
-/// Makes the list at the key, which is compact and there, a large one, to which `text_bytes` in `count` elements are about to be added.
+/// Converts the existing compact list at `key` to a full one, before adding `count` elements totalling `text_bytes`.
 fn unpack(keys: &mut KeyView<'_>, encodings: &Encodings, key: &[u8], text_bytes: usize, count: usize) -> Outcome {
     let Some(HeldMut::Packed(bytes)) = keys.collection_to_change::<List>(key)? else { return Ok(()) };
     let mut list = List::from_compact(bytes, encodings.list_plain_ends);
@@ -111,7 +111,7 @@ fn unpack(keys: &mut KeyView<'_>, encodings: &Encodings, key: &[u8], text_bytes:
     Ok(())
 }
 
-/// Makes sure that the list at the key is one to which `text_bytes` in `count` elements can be added. Nothing to do where there is none.
+/// Prepares the list at `key` for adding `count` elements totalling `text_bytes`. Does nothing if the key is missing.
 fn before_growing(ctx: &mut Ctx<'_>, key: &[u8], text_bytes: usize, count: usize) -> Outcome {
     match ctx.keys.collection_to_change::<List>(key)? {
         Some(HeldMut::Packed(bytes)) if compact::fits(bytes, ctx.encodings.list, text_bytes, count) => Ok(()),
@@ -125,16 +125,16 @@ fn before_growing(ctx: &mut Ctx<'_>, key: &[u8], text_bytes: usize, count: usize
     }
 }
 
-/// What a change has left of a list.
+/// Whether a list still has elements after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Left {
     Some,
-    /// Nothing: the key is still there and has to go.
+    /// The list is empty. Its key still exists and must be deleted.
     Nothing,
 }
 
-/// The list at the key has lost elements, or has others: tells of it with an event, and either the key goes, or a list that has become small is
-/// packed.
+/// Finishes a removal or replacement of elements: emits the event, then deletes an empty list or packs one that has
+/// become small.
 fn after_shrinking(ctx: &mut Ctx<'_>, key: &[u8], what: &'static str, left: Left) -> Outcome {
     ctx.keys.changed(key);
     event(ctx, key, what);

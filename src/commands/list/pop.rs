@@ -1,6 +1,6 @@
-//! LPOP, RPOP, LMPOP, and BLPOP, BRPOP and BLMPOP, which wait for an element.
+//! LPOP, RPOP, LMPOP, and the blocking BLPOP, BRPOP and BLMPOP.
 //!
-//! Replicas are told of the pop that LMPOP and those that wait come to.
+//! LMPOP and the blocking commands are propagated as the LPOP or RPOP that they performed.
 
 use std::ops::Range;
 
@@ -17,8 +17,8 @@ const NEGATIVE_COUNT: Error = Error::text("ERR value is out of range, must be po
 const NO_KEYS: Error = Error::text("ERR numkeys should be greater than 0");
 const NO_COUNT: Error = Error::text("ERR count should be greater than 0");
 
-/// Takes `count` elements, and not more than there are, off the list at the key, and hands them to `take` in the order in which they go.
-/// [`popped`] is to follow.
+/// Pops `count` elements from the list at `key` and passes them to `take` in pop order. `count` must not exceed the
+/// length. The caller must then call [`finish_pop`].
 pub(super) fn pop(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -52,14 +52,14 @@ pub(super) fn pop(
     })
 }
 
-/// Tells of a pop, and ends a list without elements.
+/// Emits the pop event, counts the changes and deletes the list if it is empty.
 pub(super) fn popped(ctx: &mut Ctx<'_>, key: &[u8], side: Side, count: u64, left: Left) -> Outcome {
     after_shrinking(ctx, key, event_of_pop(side), left)?;
     ctx.changed(count);
     Ok(())
 }
 
-/// Replies with `count` elements that it pops, and tells of it.
+/// Pops `count` elements, writes them to the reply and calls [`finish_pop`].
 fn reply_popped(ctx: &mut Ctx<'_>, key: &[u8], side: Side, count: u64) -> Outcome {
     let left = pop(ctx, key, side, count, write_item)?;
     popped(ctx, key, side, count, left)
@@ -106,22 +106,22 @@ pub fn rpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     pop_command(ctx, args, Side::Back, "rpop")
 }
 
-/// What LMPOP and BLMPOP say behind their names and the timeout.
+/// The arguments of LMPOP and BLMPOP after the command name and timeout.
 struct Wanted {
     keys: Range<usize>,
     side: Side,
     count: u64,
 }
 
-/// `numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`, from an argument on.
+/// Parses `numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`, starting at argument `at`.
 fn wanted(args: &Args<'_>, at: usize) -> Result<Wanted, Error> {
     let number = |arg: &[u8], error: Error| int(arg).ok().filter(|number| *number > 0).ok_or(error);
     let keys = number(args.get(at), NO_KEYS)?;
-    let behind = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(at + 1));
-    let behind = behind.filter(|behind| *behind < args.len()).ok_or(Error::Syntax)?;
-    let side = side_of(args.get(behind))?;
+    let keys_end = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(at + 1));
+    let keys_end = keys_end.filter(|keys_end| *keys_end < args.len()).ok_or(Error::Syntax)?;
+    let side = side_of(args.get(keys_end))?;
     let mut count = None;
-    let mut i = behind + 1;
+    let mut i = keys_end + 1;
     while i < args.len() {
         if count.is_some() || !args.is(i, "count") || i + 1 == args.len() {
             return Err(Error::Syntax);
@@ -129,10 +129,11 @@ fn wanted(args: &Args<'_>, at: usize) -> Result<Wanted, Error> {
         count = Some(number(args.get(i + 1), NO_COUNT)? as u64);
         i += 2;
     }
-    Ok(Wanted { keys: at + 1..behind, side, count: count.unwrap_or(1) })
+    Ok(Wanted { keys: at + 1..keys_end, side, count: count.unwrap_or(1) })
 }
 
-/// Pops from the first of the keys that has a list: key and elements, as a pair. Whether there was one.
+/// Pops from the first of `keys` that holds a list, and replies with the key and the elements. Returns whether a list
+/// was found.
 fn pop_several(ctx: &mut Ctx<'_>, args: &Args<'_>, wanted: &Wanted, keys: Range<usize>) -> Result<bool, Error> {
     for at in keys {
         let key = args.get(at);
@@ -148,7 +149,7 @@ fn pop_several(ctx: &mut Ctx<'_>, args: &Args<'_>, wanted: &Wanted, keys: Range<
     Ok(false)
 }
 
-/// The command that pops from a side.
+/// Returns the name of the command that pops from `side`.
 fn command_of(side: Side) -> &'static [u8] {
     match side {
         Side::Front => b"LPOP",

@@ -6,14 +6,14 @@ use crate::keyspace::HeldMut;
 use crate::resp::Args;
 use crate::types::list::{List, Side, compact};
 
-/// Whether a key that is missing comes into being.
+/// Whether to create a missing key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Missing {
     Create,
     Leave,
 }
 
-/// Pushes texts one after the other to the list at the key, which is made where it is missing, and tells of it. The length then.
+/// Pushes `texts` in order to the list at `key`, creating it if needed, and emits the event. Returns the new length.
 pub(super) fn push<'a, T>(ctx: &mut Ctx<'_>, key: &[u8], side: Side, texts: T) -> Result<u64, Error>
 where
     T: DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone,

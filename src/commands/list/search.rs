@@ -17,14 +17,14 @@ const RANK_RANGE: Error =
 const NEGATIVE_COUNT: Error = Error::text("ERR COUNT can't be negative");
 const NEGATIVE_MAXLEN: Error = Error::text("ERR MAXLEN can't be negative");
 
-/// What LPOS looks for.
+/// The parsed options of LPOS.
 struct Search {
     side: Side,
-    /// How many matches to pass over.
+    /// Number of matches to skip.
     skip: u64,
-    /// COUNT: an array of so many at most is wanted; 0 is all of them.
+    /// COUNT: reply with an array of at most this many matches. 0 means all.
     count: Option<u64>,
-    /// How many elements to look at.
+    /// Maximum number of elements to compare.
     max_compared: u64,
 }
 

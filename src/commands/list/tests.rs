@@ -1,17 +1,19 @@
+//! Tests of the list commands.
+
 use crate::commands::testing::Node;
 use crate::resp::Proto;
 
 const WRONGTYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
 const SYNTAX: &str = "-ERR syntax error\r\n";
 
-/// Runs lines one after the other and compares the replies.
+/// Runs the commands in order and checks their replies.
 fn check(node: &mut Node, steps: &[(&str, &str)]) {
     for (line, expected) in steps {
         assert_eq!(node.ask(line), *expected, "{line}");
     }
 }
 
-/// The elements of a list, joined.
+/// Returns the elements of a list, joined by spaces.
 fn list(node: &mut Node, key: &str) -> String {
     let reply = node.ask(&format!("lrange {key} 0 -1"));
     reply.split("\r\n").skip(2).step_by(2).collect::<Vec<_>>().join(" ").trim_end().to_owned()
@@ -51,7 +53,7 @@ fn changes_are_counted_as_redis_counts_them() {
 fn replicas_are_told_of_the_effect() {
     let mut node = Node::new();
     node.run("rpush a 1 2 3 4 5 6 7 8 9");
-    for (line, told) in [
+    for (line, logged) in [
         ("blpop nokey a 0", "LPOP a"),
         ("brpop a 0", "RPOP a"),
         ("blmove a b left RIGHT 0", "LMOVE a b left RIGHT"),
@@ -61,12 +63,12 @@ fn replicas_are_told_of_the_effect() {
         ("lmove b a left left", "lmove b a left left"),
         ("rpop a 5", "rpop a 5"),
     ] {
-        assert_eq!(node.propagated(line), [told], "{line}");
+        assert_eq!(node.propagated(line), [logged], "{line}");
     }
     assert!(node.propagated("blpop a 0").is_empty());
 }
 
-/// Errors in the order in which Redis 7.0.15 finds them.
+/// Errors are reported in the same order as in Redis 7.0.15.
 #[test]
 fn refused_as_redis_refuses() {
     let mut node = Node::new();

@@ -1,4 +1,4 @@
-//! LMOVE and RPOPLPUSH, and BLMOVE and BRPOPLPUSH, which wait for an element to move.
+//! LMOVE, RPOPLPUSH, and the blocking BLMOVE and BRPOPLPUSH.
 
 use super::pop::{pop, popped};
 use super::push::push;
@@ -10,11 +10,11 @@ use crate::resp::Args;
 use crate::types::list::{List, Side, compact};
 use crate::types::packed::Item;
 
-/// The arguments that name source and destination.
+/// Argument indices of the source and destination keys.
 const SOURCE: usize = 1;
 const DESTINATION: usize = 2;
 
-/// From which end of the source, to which of the destination.
+/// The end of the source to pop from, and the end of the destination to push to.
 #[derive(Clone, Copy)]
 struct Ends {
     from: Side,
@@ -29,7 +29,7 @@ impl Ends {
     }
 }
 
-/// Moves an element and replies with it. Whether there was one.
+/// Moves an element and replies with it. Returns false if the source does not exist.
 fn transfer(ctx: &mut Ctx<'_>, args: &Args<'_>, ends: Ends) -> Result<bool, Error> {
     let (source, destination) = (args.get(SOURCE), args.get(DESTINATION));
     if len_to_change(ctx, source)?.is_none() {
@@ -51,7 +51,7 @@ fn transfer(ctx: &mut Ctx<'_>, args: &Args<'_>, ends: Ends) -> Result<bool, Erro
     Ok(true)
 }
 
-/// Moves an element of a list to the same or the other end.
+/// Moves an element within one list, to the same or the other end.
 fn rotate(ctx: &mut Ctx<'_>, key: &[u8], ends: Ends) -> Outcome {
     let Ctx { keys, out, .. } = ctx;
     with_scratch(|element| {
@@ -104,7 +104,8 @@ pub fn rpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Lets a client wait for an element of the source. In vain it gets an array that is none, as in Redis, but where nobody may wait a null.
+/// Blocks the client until the source has an element. As in Redis, the reply is a null array on timeout, but a plain
+/// null where blocking is not allowed.
 fn wait(ctx: &mut Ctx<'_>, until_ms: Option<u64>) {
     if ctx.blocking.is_none() {
         return ctx.out.null();

@@ -1,8 +1,10 @@
+//! Tests of the forms in which commands are propagated to replicas.
+
 use super::*;
 use crate::commands::testing::Node;
 
-/// What redis-server 7.0.15 sends its replicas, times counted from [`Node::START_MS`]. `!` marks what only prepares. Where Basalt sends something else,
-/// that comes behind, with the reason above.
+/// The commands that redis-server 7.0.15 sends to its replicas, with times relative to [`Node::START_MS`]. `!` marks
+/// setup commands. Cases where Basalt differs are listed afterwards, each with its reason.
 const FORMS: &[(&str, &[&str])] = &[
     ("set k v", &["set k v"]),
     ("set k v ex 100", &["SET k v PXAT 1700000100000"]),
@@ -123,9 +125,10 @@ const FORMS: &[(&str, &[&str])] = &[
     ("georadiusbymember nokey Palermo 1 m storedist zd", &["georadiusbymember nokey Palermo 1 m storedist zd"]),
 ];
 
-/// Where Basalt tells replicas the same in other words than Redis.
+/// Cases where Basalt propagates the same effect in a different form than Redis.
 const OWN_FORMS: &[(&str, &[&str])] = &[
-    // Redis drops the word GET alone: `set k v`, `set k v nx`. That a condition held here says all that a replica needs.
+    // Redis drops only the word GET: `set k v`, `set k v nx`. A replica does not need a condition that already held on
+    // the primary.
     ("set k v get", &["SET k v"]),
     ("set k w xx get", &["SET k w"]),
     ("set k v xx keepttl get", &["SET k v KEEPTTL"]),
@@ -133,14 +136,14 @@ const OWN_FORMS: &[(&str, &[&str])] = &[
     // Redis repeats the conditions: `PEXPIREAT k 1700000100000 nx`.
     ("expire k 100 nx", &["PEXPIREAT k 1700000100000"]),
     ("pexpireat k 4000000000000 gt", &["PEXPIREAT k 4000000000000"]),
-    // Redis 7.0 has neither.
+    // Redis 7.0 supports neither IFEQ nor DELIFEQ.
     ("set k v ifeq w", &[]),
     ("set k w ifeq v", &["SET k w"]),
     ("set k v ifeq w keepttl", &["SET k v KEEPTTL"]),
     ("set k v ifeq v get px 1", &["SET k v PXAT 1700000000001"]),
     ("delifeq k w", &[]),
     ("delifeq k v", &["DEL k"]),
-    // Redis passes the call on, and a replica may have elements of the same weight in another order.
+    // Redis propagates the call verbatim, so a replica may order elements of equal weight differently.
     ("!sadd k b a", &[]),
     ("sort k by w_* alpha get # get none_* store d", &["DEL d", "RPUSH d b \"\" a \"\""]),
     ("sort nokey store d", &["DEL d"]),
@@ -160,7 +163,7 @@ fn what_replicas_are_told() {
     }
 }
 
-/// Every form does on a replica what the command did here.
+/// Each propagated form has the same effect on a replica as the original command had on the primary.
 #[test]
 fn a_replica_that_executes_the_forms_has_the_same_data() {
     let everything = |node: &mut Node| -> Vec<String> {

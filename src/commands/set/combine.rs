@@ -1,4 +1,4 @@
-//! Several sets made one, to be replied with, counted or stored. Missing keys are empty sets.
+//! Set intersection, union and difference, whose result is returned, counted or stored. Missing keys are empty sets.
 
 use super::{Ctx, Error, Outcome, event, found, put, read, write_member};
 use crate::commands::options::int;
@@ -8,44 +8,44 @@ use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
 use crate::types::set::{Draft, SetRef};
 
-/// Up to so many sets, each member of a union is looked for in the sets before its own; more are put together first.
+/// Up to this many sets, a union is deduplicated by probing the preceding sets. A union of more sets is built first.
 const MOST_LOOKED_THROUGH: usize = 8;
 
-/// Sees that all keys are sets or missing, as a read of each. Which arguments name those that are there.
+/// Checks that each key is a set or missing, which counts as a read of each. Returns the keys that exist.
 fn check<'a>(keys: &mut KeyView<'_>, args: &Args<'a>, from: usize, count: usize) -> Result<Vec<&'a [u8]>, WrongType> {
-    // Before any is read: a key that is named twice must not go after it was found.
+    // Expire members before reading any key: a key that is named twice must not disappear after it was found.
     args.iter_from(from).take(count).for_each(|name| keys.expire_fields(name, std::iter::empty()));
-    let mut there = Vec::with_capacity(count);
+    let mut existing = Vec::with_capacity(count);
     for name in args.iter_from(from).take(count) {
         if read(keys, name)?.is_some() {
-            there.push(name);
+            existing.push(name);
         }
     }
-    Ok(there)
+    Ok(existing)
 }
 
-/// The sets of keys that were found to be sets.
+/// Returns the sets at keys that [`existing_sets`] returned.
 fn sets_at<'k>(keys: &'k KeyView<'_>, names: &[&[u8]]) -> Vec<SetRef<'k>> {
     names.iter().filter_map(|name| found(keys, name)).collect()
 }
 
-/// The members that all sets have: the smallest set, and the others. `None`: one of them is empty.
+/// Returns the sets to intersect, smallest first, or `None` if one of them is missing.
 fn smallest_first<'k>(
     keys: &'k mut KeyView<'_>,
     args: &Args<'_>,
     from: usize,
     count: usize,
 ) -> Result<Option<Vec<SetRef<'k>>>, WrongType> {
-    let there = check(keys, args, from, count)?;
-    if there.len() < count {
+    let existing = check(keys, args, from, count)?;
+    if existing.len() < count {
         return Ok(None);
     }
-    let mut sets = sets_at(keys, &there);
+    let mut sets = sets_at(keys, &existing);
     sets.sort_by_key(|set| set.len());
     Ok(Some(sets))
 }
 
-/// The members of an intersection.
+/// Iterates over the intersection of `sets`.
 fn common<'k>(sets: &[SetRef<'k>]) -> impl Iterator<Item = Item<'k>> {
     let (smallest, others) = sets.split_first().map_or((SetRef::NONE, sets), |(first, rest)| (*first, rest));
     smallest.iter().filter(move |member| others.iter().all(|set| set.contains_item(*member)))
@@ -83,14 +83,14 @@ pub fn sintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if count > args.len() - 2 {
         return Err(Error::text("ERR Number of keys can't be greater than number of args"));
     }
-    let mut most = 0;
+    let mut max_count = 0;
     for i in (2 + count..args.len()).step_by(2) {
         let limit = args.opt(i + 1).filter(|_| args.is(i, "limit")).ok_or(Error::Syntax)?;
-        most = int(limit).ok().and_then(|limit| usize::try_from(limit).ok()).ok_or(NEGATIVE)?;
+        max_count = int(limit).ok().and_then(|limit| usize::try_from(limit).ok()).ok_or(NEGATIVE)?;
     }
     let sets = smallest_first(&mut ctx.keys, args, 2, count)?.unwrap_or_default();
-    let most = if most == 0 { usize::MAX } else { most };
-    let found = common(&sets).take(most).count();
+    let max_count = if max_count == 0 { usize::MAX } else { max_count };
+    let found = common(&sets).take(max_count).count();
     ctx.out.int(found as i64);
     Ok(())
 }
@@ -115,7 +115,7 @@ pub fn sinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// A set of integers alone, and not too many, in the form that is for such.
+/// Converts a set to the integer encoding if it holds only integers and is small enough.
 fn with_integers_as_such(draft: Draft, limits: &Limits) -> Draft {
     match draft {
         Draft::Compact(mut bytes) => {
@@ -138,8 +138,8 @@ fn with_integers_as_such(draft: Draft, limits: &Limits) -> Draft {
 
 /// SUNION key [key ...]
 pub fn sunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let there = check(&mut ctx.keys, args, 1, args.len() - 1)?;
-    let sets = sets_at(&ctx.keys, &there);
+    let existing = check(&mut ctx.keys, args, 1, args.len() - 1)?;
+    let sets = sets_at(&ctx.keys, &existing);
     if sets.len() > MOST_LOOKED_THROUGH {
         write_all(&mut ctx.out, &union(&sets, &ctx.encodings.set));
         return Ok(());
@@ -168,8 +168,8 @@ fn union(sets: &[SetRef<'_>], limits: &Limits) -> Draft {
 
 /// SUNIONSTORE destination key [key ...]
 pub fn sunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let there = check(&mut ctx.keys, args, 2, args.len() - 2)?;
-    let sets = sets_at(&ctx.keys, &there);
+    let existing = check(&mut ctx.keys, args, 2, args.len() - 2)?;
+    let sets = sets_at(&ctx.keys, &existing);
     let all = union(&sets, &ctx.encodings.set);
     if depends_on_time(&sets) {
         propagate_result(ctx, args.get(1), &all);
@@ -178,7 +178,7 @@ pub fn sunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The set that others are taken from, and those others.
+/// The operands of a difference: the first set, and the sets to subtract from it.
 struct Difference<'k> {
     from: SetRef<'k>,
     others: Vec<SetRef<'k>>,
@@ -187,26 +187,26 @@ struct Difference<'k> {
 impl<'k> Difference<'k> {
     fn new(keys: &'k mut KeyView<'_>, args: &Args<'_>, first: usize) -> Result<Self, WrongType> {
         let from = args.get(first);
-        let there = check(keys, args, first, args.len() - first)?;
-        let mut sets = sets_at(keys, &there).into_iter();
-        // What is taken from itself leaves nothing.
-        let is_empty = there.first() != Some(&from) || there[1..].contains(&from);
+        let existing = check(keys, args, first, args.len() - first)?;
+        let mut sets = sets_at(keys, &existing).into_iter();
+        // Subtracting a set from itself leaves nothing.
+        let is_empty = existing.first() != Some(&from) || existing[1..].contains(&from);
         match sets.next().filter(|_| !is_empty) {
             Some(from) => Ok(Self { from, others: sets.collect() }),
             None => Ok(Self { from: SetRef::NONE, others: Vec::new() }),
         }
     }
 
-    /// Whether to take the others' members out of a copy of the first set, instead of looking for each of its members in them. Decided as
-    /// Redis does, for a result that is stored may have another encoding.
+    /// Returns whether to remove the other sets' members from a copy of the first set, instead of probing them for each
+    /// of its members. The heuristic matches Redis, because it can affect the encoding of a stored result.
     fn is_subtracted(&self) -> bool {
         let looked_for = self.from.len() * (1 + self.others.len()) / 2;
         looked_for > self.from.len() + self.others.iter().map(|set| set.len()).sum::<usize>()
     }
 
-    /// The members, each looked for in all others.
+    /// Iterates over the members of the first set that are in no other set.
     fn members(&mut self) -> impl Iterator<Item = Item<'k>> {
-        // The larger ones are more likely to have it.
+        // Larger sets are more likely to contain the member.
         self.others.sort_by_key(|set| std::cmp::Reverse(set.len()));
         self.from.iter().filter(|member| !self.others.iter().any(|set| set.contains_item(*member)))
     }
@@ -266,7 +266,8 @@ fn depends_on_time(sets: &[SetRef<'_>]) -> bool {
     sets.iter().any(|set| set.has_expiries())
 }
 
-/// Propagates the result instead of the command, which on a replica would see the expired members that are not removed yet.
+/// Propagates the result instead of the command. On a replica, the command would see expired members that are not yet
+/// removed.
 fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &Draft) {
     ctx.propagate_as(&[b"DEL", key]);
     ctx.propagate_in_chunks(&[b"SADD", key], result.as_ref().iter().map(Item::to_vec));
@@ -278,7 +279,8 @@ fn write_all(out: &mut Writer<'_>, result: &Draft) {
     result.iter().for_each(|member| write_member(out, member));
 }
 
-/// Replaces what is at the key with a set; an empty one leaves nothing there. Replies how many members it has.
+/// Replaces the value at `key` with `result`, or deletes the key if `result` is empty. Replies with the number of
+/// members.
 fn store(ctx: &mut Ctx<'_>, key: &[u8], result: Draft, name: &'static str) {
     let len = result.as_ref().len();
     if len > 0 {

@@ -1,6 +1,6 @@
-//! Expiry of members: the SEXPIRE and STTL families and SADDEX, with the syntax and replies of Redis 8.12.
+//! Set member expiry: the SEXPIRE and STTL families and SADDEX, with the syntax and replies of Redis 8.12.
 //!
-//! Replicas get SADD, SREM, SPEXPIREAT and SPERSIST, without conditions.
+//! These commands are propagated as unconditional SADD, SREM, SPEXPIREAT and SPERSIST.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::keyspace::{HeldMut, KeyView, WrongType};
 use crate::resp::Args;
 use crate::types::set::{Set, SetRef};
 
-/// Lets `change` work on the set at the key, if there is one, and updates the index of expiries. A compact set becomes a table.
+/// Runs `change` on the set at `key`, if it exists, and updates the expiry index. Converts a compact set to a table.
 pub(super) fn change_expiries<R>(
     keys: &mut KeyView<'_>,
     key: &[u8],
@@ -61,7 +61,7 @@ pub fn spexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) -> Outcome {
     let key = args.get(1);
-    // The type is looked at before the arguments.
+    // The type is checked before the arguments.
     ctx.keys.collection_to_change::<Set>(key)?;
     let at_ms = field_time(form, args.get(2), ctx.keys.now_ms(), command)?;
     let options = ExpireOptions::parse(args, &MEMBERS)?;
@@ -71,7 +71,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let mut chosen = BTreeSet::new();
     ctx.out.array(options.fields().len());
     for member in options.fields() {
-        // A member that is named again is judged as the first mention leaves it.
+        // A repeated member is evaluated against the result of its first occurrence.
         let is_chosen = chosen.contains(member);
         let old_ms = if is_chosen { Some(at_ms) } else { set.expiry(member) };
         ctx.out.int(if !set.contains(member) || (is_chosen && is_past) {
@@ -111,8 +111,8 @@ pub fn spersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// SADDEX key [MNX | MXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]
-/// MEMBERS nummembers member [member ...]
+/// SADDEX key [MNX | MXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds |
+/// KEEPTTL] MEMBERS nummembers member [member ...]
 pub fn saddex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let options = AddOptions::parse(args, &MEMBERS, ctx.keys.now_ms())?;
@@ -209,14 +209,14 @@ pub fn spexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, _| at_ms)
 }
 
-/// For each member what `tell` makes of its expiry and of now, both in Unix milliseconds.
-fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, tell: fn(u64, u64) -> u64) -> Outcome {
+/// Replies with `convert(expiry, now)` for each member. Both inputs are Unix milliseconds.
+fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64) -> Outcome {
     let now_ms = ctx.keys.now_ms();
     let set = expire_and_read(&mut ctx.keys, args.get(1))?.unwrap_or(SetRef::NONE);
     let first = MEMBERS.first(args, 2)?;
     ctx.out.array(args.len() - first);
     for member in args.iter_from(first) {
-        let reply = set.expiry(member).map_or(NO_EXPIRY, |at_ms| tell(at_ms, now_ms) as i64);
+        let reply = set.expiry(member).map_or(NO_EXPIRY, |at_ms| convert(at_ms, now_ms) as i64);
         ctx.out.int(if set.contains(member) { reply } else { NO_FIELD });
     }
     Ok(())

@@ -1,14 +1,15 @@
 //! The set commands.
 //!
-//! A small set is read in place and changed in a copy of its bytes, a large one changed in place; when either becomes the other is for
-//! [`Draft`] to know.
+//! A small set is read in place and modified in a copy of its bytes; a large set is modified in place. [`Draft`]
+//! decides when to convert between the encodings.
 //!
-//! Each command begins with [`KeyView::expire_fields`], which removes a bounded number of expired members and those that a write names. Reads skip the rest.
+//! Each command begins with [`KeyView::expire_fields`], which removes a bounded number of expired members, plus any
+//! that a write names. Reads skip the remaining expired members.
 //!
-//! - here: members of one set, and from one to another
+//! - this file: commands on the members of one set, and SMOVE
 //! - `combine`: intersections, unions, differences
 //! - `expiry`: the SEXPIRE and STTL families, SADDEX
-//! - `random`: members by chance
+//! - `random`: SPOP and SRANDMEMBER
 
 mod combine;
 mod expiry;
@@ -27,7 +28,7 @@ use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
 use crate::types::set::{Draft, Set, SetRef};
 
-/// A set in either form, without the members that have expired.
+/// Returns a view of a set in either encoding that hides expired members.
 fn set_of(held: Held<'_, Set>, now_ms: u64) -> SetRef<'_> {
     match held {
         Held::Packed(bytes) => SetRef::Compact(bytes),
@@ -35,21 +36,21 @@ fn set_of(held: Held<'_, Set>, now_ms: u64) -> SetRef<'_> {
     }
 }
 
-/// The set at the key, to be read.
+/// Looks up the set at `key` for reading.
 #[inline]
 fn read<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<SetRef<'k>>, WrongType> {
     let now_ms = keys.fields_now_ms();
     Ok(keys.collection(key)?.map(|held| set_of(held, now_ms)))
 }
 
-/// The same as the first access of a command.
+/// Removes expired members, then looks up the set for reading. Use it for a command's first access.
 #[inline]
 fn expire_and_read<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<SetRef<'k>>, WrongType> {
     keys.expire_fields(key, std::iter::empty());
     read(keys, key)
 }
 
-/// The set at a key that was looked up before.
+/// Returns the set at a key that was already looked up.
 fn found<'k>(keys: &'k KeyView<'_>, key: &[u8]) -> Option<SetRef<'k>> {
     keys.found(key).map(|held| set_of(held, keys.fields_now_ms()))
 }
@@ -62,12 +63,12 @@ fn write_member(out: &mut Writer<'_>, member: Item<'_>) {
     }
 }
 
-/// A keyspace event of a set.
+/// Emits a keyspace event of the set class.
 fn event(ctx: &mut Ctx<'_>, key: &[u8], name: &'static str) {
     ctx.keys.event(key, EventClass::Set, name);
 }
 
-/// Puts a set, as a new key or in place of what was there, whose expiry it keeps. What it returns is room to be used again.
+/// Stores a set at `key`, keeping the expiry of any existing value. Returns the draft's buffer for reuse.
 fn put(keys: &mut KeyView<'_>, key: &[u8], draft: Draft) -> Vec<u8> {
     match draft {
         Draft::Compact(bytes) => {
@@ -81,7 +82,7 @@ fn put(keys: &mut KeyView<'_>, key: &[u8], draft: Draft) -> Vec<u8> {
     }
 }
 
-/// Adds members to the set at the key, or to a new one. How many were not there before.
+/// Adds members to the set at `key`, creating it if needed. Returns the number of new members.
 fn add<'m>(
     keys: &mut KeyView<'_>,
     limits: &Limits,
@@ -118,15 +119,15 @@ fn add<'m>(
     })
 }
 
-/// What was taken out of a set.
+/// The result of removing members from a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Removed {
     count: u64,
-    /// Nothing was left, so the key is gone.
+    /// Whether the set became empty and its key was deleted.
     with_key: bool,
 }
 
-/// Takes members out of the set at the key, and the key with the last one.
+/// Removes members from the set at `key`, and deletes the key if the set becomes empty.
 fn remove<'m>(
     keys: &mut KeyView<'_>,
     key: &[u8],
@@ -191,7 +192,7 @@ pub fn srem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The events of members that were removed.
+/// Emits the keyspace events for removed members.
 fn tell_removed(ctx: &mut Ctx<'_>, key: &[u8], removed: Removed) {
     if removed.count > 0 {
         event(ctx, key, "srem");

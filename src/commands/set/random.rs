@@ -1,4 +1,4 @@
-//! Members by chance: SPOP and SRANDMEMBER.
+//! Random set members: SPOP and SRANDMEMBER.
 
 use std::collections::HashSet;
 
@@ -14,11 +14,11 @@ use crate::types::lazy_free;
 use crate::types::set::compact;
 use crate::types::set::{Draft, Set, SetRef};
 
-/// If no more than one in so many stays, those that stay are picked, as in Redis.
+/// If at least this many members are popped per member that stays, the survivors are picked instead, as in Redis.
 const STAYING_ONE_IN: usize = 5;
-/// If more than one in so many is wanted, they are picked from a list of all.
+/// If more than one in this many members is requested, they are picked from a list of all members.
 const WANTED_ONE_IN: usize = 3;
-/// If less than one in so many has not expired, repeated draws are made from a copy of those.
+/// If fewer than one in this many members is unexpired, repeated draws use a copy of the unexpired members.
 const LIVE_ONE_IN: usize = 8;
 
 /// SPOP key [count]
@@ -89,14 +89,14 @@ fn pop_one(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     Ok(())
 }
 
-/// The key has lost its last member.
+/// Deletes a key whose set has become empty.
 fn remove_key(ctx: &mut Ctx<'_>, key: &[u8]) {
     ctx.keys.remove(key);
     ctx.event(key, "del");
 }
 
 fn pop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
-    // For a write: counts no hit or miss.
+    // A lookup for writing counts no keyspace hit or miss.
     ctx.keys.collection_to_change::<Set>(key)?;
     let set = found(&ctx.keys, key).unwrap_or(SetRef::NONE);
     let len = set.len();
@@ -126,7 +126,7 @@ fn pop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     Ok(())
 }
 
-/// `wanted` of `left` things that come one by one, each with the same chance.
+/// Selection sampling: picks `wanted` of the `left` remaining items uniformly, in one pass.
 struct Draw {
     wanted: usize,
     left: usize,
@@ -134,7 +134,7 @@ struct Draw {
 }
 
 impl Draw {
-    /// Whether the next one is among them.
+    /// Returns whether the next item is selected.
     fn takes_next(&mut self) -> bool {
         let takes = self.dice.below(self.left.max(1)) < self.wanted;
         self.left = self.left.saturating_sub(1);
@@ -150,19 +150,19 @@ fn pop_from_compact(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
             room.extend_from_slice(bytes);
         }
         let mut draw = Draw { wanted: count, left: compact::len(room), dice };
-        let mut told = Vec::new();
+        let mut to_propagate = Vec::new();
         compact::retain(room, |member| {
-            let goes = draw.takes_next();
-            if goes {
+            let is_popped = draw.takes_next();
+            if is_popped {
                 write_member(&mut ctx.out, member);
                 if ctx.propagation.is_some() {
-                    told.push(member.to_vec());
+                    to_propagate.push(member.to_vec());
                 }
             }
-            !goes
+            !is_popped
         });
         ctx.keys.set_packed::<Set>(key, room);
-        ctx.propagate_in_chunks(&[b"SREM", key], told.iter().map(Vec::as_slice));
+        ctx.propagate_in_chunks(&[b"SREM", key], to_propagate.iter().map(Vec::as_slice));
         Ok(())
     })
 }
@@ -170,19 +170,19 @@ fn pop_from_compact(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
 fn pop_from_full(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     let mut dice = ctx.keys.dice();
     let Some(HeldMut::Full(set)) = ctx.keys.collection_to_change::<Set>(key)? else { return Ok(()) };
-    let mut told = Vec::new();
+    let mut to_propagate = Vec::new();
     for member in (0..count).map_while(|_| set.pop_random(|| dice.roll())) {
         ctx.out.bulk(member.name());
         if ctx.propagation.is_some() {
-            told.push(member);
+            to_propagate.push(member);
         }
     }
     ctx.keys.changed(key);
-    ctx.propagate_in_chunks(&[b"SREM", key], told.iter().map(|member| member.name()));
+    ctx.propagate_in_chunks(&[b"SREM", key], to_propagate.iter().map(|member| member.name()));
     Ok(())
 }
 
-/// Of a set with expiries, and more than `count` members that have not expired.
+/// Pops from a set that has expiries and more than `count` unexpired members.
 fn pop_live(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     let (dice, now_ms) = (ctx.keys.dice(), ctx.keys.fields_now_ms());
     let Some(HeldMut::Full(set)) = ctx.keys.collection_to_change::<Set>(key)? else { return Ok(()) };
@@ -194,7 +194,7 @@ fn pop_live(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     Ok(())
 }
 
-/// Leaves `staying` members, in a set that begins as a small one does.
+/// Pops all but `staying` members. The survivors go into a new set, which starts with the compact encoding.
 fn pop_all_but(ctx: &mut Ctx<'_>, key: &[u8], staying: usize) -> Outcome {
     let mut dice = ctx.keys.dice();
     let Some(HeldMut::Full(set)) = ctx.keys.collection_to_change::<Set>(key)? else { return Ok(()) };
@@ -238,7 +238,7 @@ pub fn srandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
 }
 
-/// Writes members by chance: below zero, so many, of which some may be the same; else so many different ones, or all.
+/// Writes random members. A negative `wanted` writes that many with repetition; otherwise up to `wanted` distinct ones.
 fn write_some(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, dice: Dice) {
     let (len, count) = (set.len(), wanted.unsigned_abs() as usize);
     if len == 0 {
@@ -281,7 +281,7 @@ fn write_some(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, dice: Dice) {
     }
 }
 
-/// Picks `count` different members of those that have not expired, which are more than that.
+/// Picks `count` distinct unexpired members. The set must have more than `count` of them.
 fn pick_distinct(set: &Set, now_ms: u64, count: usize, mut dice: Dice, mut pick: impl FnMut(&[u8])) {
     let len = set.live_len(now_ms);
     if count * WANTED_ONE_IN > len || len * LIVE_ONE_IN < set.len() {

@@ -1,8 +1,10 @@
+//! Tests of the set commands.
+
 use crate::commands::testing::Node;
 use crate::resp::Proto;
 use crate::types::set::compact::Limits;
 
-/// The members of a reply, sorted, and its first line.
+/// Returns the first line of a reply and its sorted members.
 fn members(reply: &str) -> (String, Vec<String>) {
     let mut lines = reply.split("\r\n");
     let head = lines.next().unwrap_or_default().to_owned();
@@ -19,14 +21,14 @@ fn encoding(node: &mut Node, key: &str) -> String {
     node.ask(&format!("object encoding {key}")).split("\r\n").nth(1).unwrap_or("none").to_owned()
 }
 
-/// A node whose limits are soon met: 6 integers, 4 members of 8 bytes.
+/// Returns a node with low encoding limits: 6 integers, or 4 members of 8 bytes.
 fn small() -> Node {
     let mut node = Node::new();
     node.encodings.set = Limits { intset_entries: 6, listpack_entries: 4, listpack_value: 8 };
     node
 }
 
-/// Adds so many members named with a prefix; without one they are integers.
+/// Adds `count` members with the given prefix. With an empty prefix they are integers.
 fn fill(node: &mut Node, key: &str, prefix: &str, count: usize) {
     for i in 0..count {
         assert_eq!(node.ask(&format!("sadd {key} {prefix}{i}")), ":1\r\n");
@@ -99,7 +101,7 @@ fn only_sets_are_taken() {
     assert_eq!(node.ask("smembers s"), "*1\r\n$1\r\na\r\n");
 }
 
-/// Order of checks and texts: those of redis-server 7.0.15.
+/// The order of checks and the error texts match redis-server 7.0.15.
 #[test]
 fn arguments_are_refused_as_redis_does() {
     let mut node = Node::new();
@@ -138,7 +140,7 @@ fn sets_are_combined() {
         for limits in [Limits::default(), Limits { intset_entries: 0, listpack_entries: 0, listpack_value: 0 }] {
             let mut node = Node::new();
             for (key, members) in ["a", "b", "c"].iter().zip(forms) {
-                // The first in one form, the others perhaps in another.
+                // The first set may have a different encoding from the others.
                 node.run(&format!("sadd {key} {members}"));
                 node.encodings.set = limits;
             }
@@ -188,7 +190,7 @@ fn what_is_stored_replaces_what_was_there() {
     assert_eq!(node.ask("ttl s"), ":100\r\n");
 }
 
-/// As `t_set.c` of Redis 7.2 has it.
+/// The expected encodings follow `t_set.c` in Redis 7.2.
 #[test]
 fn encodings_change_when_redis_changes_them() {
     let mut node = small();
@@ -207,13 +209,14 @@ fn encodings_change_when_redis_changes_them() {
         ("srem i a", "i", "listpack"),
         ("sadd j 1 2 3 4", "j", "intset"),
         ("sadd j a", "j", "hashtable"),
-        // A table that is announced by the number of members.
+        // The number of arguments alone selects the table encoding.
         ("sadd h 1 1 1 1 1 1 1", "h", "hashtable"),
         ("sadd o a b", "o", "listpack"),
         ("sadd o a a a a c", "o", "hashtable"),
         ("smove n p 3", "p", "intset"),
         ("smove m q m3", "q", "listpack"),
-        // Results begin as integers; intersections as a list unless the smallest set is of integers, and end as integers where they can.
+        // Results start as intsets. Intersections start as listpacks unless the smallest set is an intset, and end as
+        // intsets if possible.
         ("sunionstore r m", "r", "listpack"),
         ("sinterstore r m m", "r", "listpack"),
         ("sadd t m0 m1", "t", "listpack"),
@@ -222,7 +225,7 @@ fn encodings_change_when_redis_changes_them() {
         ("sadd e 1 2 x", "e", "listpack"),
         ("sinterstore r e n", "r", "intset"),
         ("sdiffstore r n none", "r", "intset"),
-        // Few members of many sets are taken out of what was a copy of the first.
+        // With many sets of few members, the members are removed from a copy of the first set.
         ("sadd w 1 x", "w", "listpack"),
         ("sadd y x", "y", "listpack"),
         ("sdiffstore r w y", "r", "intset"),
@@ -274,7 +277,7 @@ fn members_by_chance() {
     }
 }
 
-/// Each member is as likely as any other, about.
+/// All members are about equally likely.
 #[test]
 fn chance_is_even() {
     for (prefix, count) in [("", 6), ("m", 4), ("m", 60)] {
@@ -409,10 +412,10 @@ fn replicas_are_told_what_was_popped() {
             node.run("del s");
             fill(&mut node, "s", prefix, count);
             let all = sorted(&mut node, "smembers s");
-            let told = node.propagated(&format!("spop s {wanted}"));
-            let [told] = &told[..] else { panic!("{told:?}") };
-            let mut gone: Vec<String> = told.split(' ').skip(2).map(str::to_owned).collect();
-            assert!(told.starts_with("SREM s ") && gone.len() == wanted, "{told}");
+            let logged = node.propagated(&format!("spop s {wanted}"));
+            let [logged] = &logged[..] else { panic!("{logged:?}") };
+            let mut gone: Vec<String> = logged.split(' ').skip(2).map(str::to_owned).collect();
+            assert!(logged.starts_with("SREM s ") && gone.len() == wanted, "{logged}");
             gone.extend(sorted(&mut node, "smembers s"));
             gone.sort();
             assert_eq!(gone, all);
@@ -420,7 +423,7 @@ fn replicas_are_told_what_was_popped() {
     }
     node.run("del s");
     fill(&mut node, "s", "m", 3000);
-    let told = node.propagated("spop s 2000");
-    let lengths: Vec<usize> = told.iter().map(|command| command.split(' ').count() - 2).collect();
+    let logged = node.propagated("spop s 2000");
+    let lengths: Vec<usize> = logged.iter().map(|command| command.split(' ').count() - 2).collect();
     assert_eq!(lengths, [1024, 976]);
 }

@@ -1,10 +1,11 @@
-//! Replies are those of redis-server 7.0.15 to the same commands, where lists and sets can be made here.
+//! Tests of SORT. The expected replies come from redis-server 7.0.15, for the lists and sets that these tests can
+//! build.
 
 use super::*;
 use crate::commands::testing::Node;
 use crate::types::Collection;
 
-/// A node with a list of these elements at `l`.
+/// Returns a node with a list of `elements` at key `l`.
 fn with_list(elements: &[&str]) -> Node {
     let mut node = Node::new();
     node.put("l", |encodings| {
@@ -75,7 +76,7 @@ fn values_elsewhere() {
             ("sort l by w_* get # get o_*", "3 three 2 $-1 1 one"),
             ("sort l by w_* get o_* limit 2 1", "one"),
             ("sort l get x_*y", "$-1 between $-1"),
-            // What is missing counts as 0, or comes before every text.
+            // A missing weight counts as 0, or sorts before every string with ALPHA.
             ("sort l by o_* alpha", "2 1 3"),
             ("sort l by none_* desc", "3 2 1"),
             ("sort l by none_*->field", "1 2 3"),

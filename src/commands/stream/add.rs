@@ -8,7 +8,7 @@ use crate::keyspace::KeyView;
 use crate::resp::Args;
 use crate::types::stream::{AppendError, BlockLimits, Id, Keep, MAX_ID_TEXT, NewId, Precision, Stream};
 
-/// An approximate trim without LIMIT drops what so many full blocks hold, at most.
+/// An approximate trim without LIMIT removes at most the entries of this many full blocks.
 const BLOCKS_A_TRIM: u64 = 100;
 const ENTRIES_A_TRIM: u64 = 10_000;
 const MOST_ENTRIES_A_TRIM: u64 = 1_000_000;
@@ -20,13 +20,13 @@ struct Trim {
     references: References,
 }
 
-/// How a trim turned out.
+/// The result of a trim.
 struct Trimmed {
     entries: u64,
     replay: Replay,
 }
 
-/// How a replica repeats a trim, wherever its blocks end.
+/// How a replica reproduces a trim, independently of its own block boundaries.
 enum Replay {
     Exactly(Keep),
     Effects(Effects),
@@ -54,7 +54,7 @@ impl Trim {
     }
 }
 
-/// The options in front of XADD's ID, which are XTRIM's.
+/// The trim options of XTRIM, which XADD accepts before its ID.
 #[derive(Default)]
 struct Options {
     keep: Option<Keep>,
@@ -65,23 +65,24 @@ struct Options {
 }
 
 impl Options {
-    /// Takes in the option at argument `i`; how many arguments it has. `None`: it is no option.
+    /// Parses the option at argument `i`. Returns the number of arguments it consumes, or `None` if it is not an
+    /// option.
     fn take(&mut self, args: &Args<'_>, i: usize) -> Result<Option<usize>, Error> {
-        let behind = args.len() - i - 1;
+        let remaining = args.len() - i - 1;
         let is_maxlen = args.is(i, "maxlen");
-        if behind > 0 && (is_maxlen || args.is(i, "minid")) {
+        if remaining > 0 && (is_maxlen || args.is(i, "minid")) {
             const BOTH: Error =
                 Error::text("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
             if self.keep.is_some() {
                 return Err(BOTH);
             }
-            let operator = behind >= 2 && matches!(args.get(i + 1), b"~" | b"=");
+            let operator = remaining >= 2 && matches!(args.get(i + 1), b"~" | b"=");
             self.approximate = operator && args.get(i + 1) == b"~";
             let at = i + 1 + usize::from(operator);
             self.keep = Some(if is_maxlen { maxlen(args.get(at))? } else { Keep::From(parse_id(args.get(at))?) });
             return Ok(Some(at + 1 - i));
         }
-        if behind > 0 && args.is(i, "limit") {
+        if remaining > 0 && args.is(i, "limit") {
             let limit = int(args.get(i + 1))?;
             let limit = u64::try_from(limit).map_err(|_| Error::text("ERR The LIMIT argument must be >= 0."))?;
             self.limit = Some(limit);
@@ -94,12 +95,13 @@ impl Options {
         Ok(None)
     }
 
-    /// Whether they have the same effect on any replica, and Redis 7.0 knows them.
+    /// Returns whether the options have the same effect on any replica and are supported by Redis 7.0.
     fn are_portable(&self) -> bool {
         !self.approximate && self.references.is_none()
     }
 
-    /// The trim that was asked for. A primary's LIMIT is no more than a trace of what its client said.
+    /// Validates the options and returns the requested trim. A LIMIT from a primary is only a leftover of its client's
+    /// command, and is ignored.
     fn trim(&self, keys: &KeyView<'_>, limits: BlockLimits) -> Result<Option<Trim>, Error> {
         if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(Error::text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));
@@ -131,7 +133,7 @@ fn usual_limit(limits: BlockLimits) -> u64 {
     }
 }
 
-/// What XADD's arguments say.
+/// The parsed arguments of XADD.
 struct Addition<'a> {
     new: NewId,
     id_at: usize,
@@ -187,8 +189,8 @@ impl<'a> Addition<'a> {
         Ok((id, self.trim.map(|trim| trim.run(stream))))
     }
 
-    /// What replicas are told: the ID that the entry got, and a trim that drops there what it dropped here. The client's own words, if they
-    /// say so.
+    /// Propagates XADD with the assigned ID and a trim that removes the same entries on a replica. The command stays
+    /// verbatim if it already meets both conditions.
     fn propagate(&self, ctx: &mut Ctx<'_>, id: Id, trimmed: Option<Trimmed>) {
         let Some(propagation) = &mut ctx.propagation else { return };
         if matches!(self.new, NewId::Given(_)) && self.options.are_portable() {
@@ -214,7 +216,7 @@ impl<'a> Addition<'a> {
     }
 }
 
-/// The words of an exact trim.
+/// Returns the arguments of an exact trim.
 fn exact_trim<'t>(keep: Keep, number: &'t mut itoa::Buffer, text: &'t mut [u8; MAX_ID_TEXT]) -> [&'t [u8]; 3] {
     match keep {
         Keep::Last(entries) => [b"MAXLEN", b"=", number.format(entries).as_bytes()],
@@ -222,7 +224,8 @@ fn exact_trim<'t>(keep: Keep, number: &'t mut itoa::Buffer, text: &'t mut [u8; M
     }
 }
 
-/// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]
+/// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field
+/// value [field value ...]
 pub fn xadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let limits = ctx.encodings.stream;
     let addition = Addition::parse(args, &ctx.keys, limits)?;

@@ -1,4 +1,4 @@
-//! Entries that were delivered and are pending: acknowledged, listed, and taken over by other consumers.
+//! Commands on pending entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM.
 
 use super::{
     Telling, at_most, consumer_at_work, event, no_key_or_group, note_active, now_ms, parse_count, parse_end, parse_id,
@@ -15,7 +15,7 @@ pub fn xack(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let mut acknowledged = 0;
     if let Some(group) = stream_to_change(&mut ctx.keys, key)?.and_then(|stream| stream.group_mut(args.get(2))) {
-        // All or nothing.
+        // Validate all IDs before acknowledging any.
         args.iter_from(3).try_for_each(|id| parse_id(id).map(drop))?;
         for id in args.iter_from(3) {
             acknowledged += u64::from(group.acknowledge(parse_id(id)?));
@@ -26,7 +26,7 @@ pub fn xack(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// What XPENDING asks for beyond the summary.
+/// The arguments of the extended form of XPENDING.
 struct Listing<'a> {
     min_idle: i64,
     start: Id,
@@ -118,21 +118,21 @@ fn write_summary(out: &mut Writer<'_>, group: &Group) {
     out.array_from(mark, written);
 }
 
-/// How an entry is claimed.
+/// The options for claiming an entry.
 #[derive(Clone, Copy)]
 struct Claim {
     min_idle: i64,
     delivered_ms: i64,
-    /// `None`: once more than before.
+    /// The delivery count to set. `None` increments it, except with JUSTID.
     deliveries: Option<u32>,
-    /// Whether an entry may be claimed that is not pending.
+    /// Whether an entry that is not pending may be claimed.
     force: bool,
     just_id: bool,
     last_id: Id,
 }
 
 impl Claim {
-    /// The options of XCLAIM, from argument `i` on.
+    /// Parses the options of XCLAIM, starting at argument `i`.
     fn parse(args: &Args<'_>, mut i: usize, min_idle: i64, now_ms: i64) -> Result<Claim, Error> {
         let claim =
             Claim { min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id: false, last_id: Id::MIN };
@@ -167,7 +167,7 @@ impl Claim {
                 }
             }
         }
-        // A time that cannot be is now: clients compute it from clocks of their own.
+        // Replace an impossible time with the current time: clients compute it from their own clocks.
         if claim.delivered_ms < 0 || claim.delivered_ms > now_ms {
             claim.delivered_ms = now_ms;
         }
@@ -175,12 +175,12 @@ impl Claim {
     }
 }
 
-/// What became of an entry that was to be claimed.
+/// The outcome of claiming one entry.
 enum Claimed {
     Taken,
-    /// It is no longer in the stream, and pending no more.
+    /// The entry was deleted from the stream, so it was removed from the pending list.
     Gone,
-    /// It is not pending, or not for long enough.
+    /// The entry is not pending, or has not been idle for long enough.
     Left,
 }
 
@@ -192,26 +192,26 @@ fn claim_one(
     id: Id,
     claim: Claim,
     now_ms: i64,
-    telling: &mut Telling<'_, '_>,
+    propagator: &mut Telling<'_, '_>,
 ) -> Claimed {
     let found = group.get_pending(id);
     if !log.contains(id) {
         let Some(pending) = found else { return Claimed::Left };
-        telling.claim(group, id, pending);
+        propagator.claim(group, id, pending);
         group.acknowledge(id);
         return Claimed::Gone;
     }
     let before = match found {
         Some(pending) if claim.min_idle > 0 && idle(&pending, now_ms) < claim.min_idle => return Claimed::Left,
         Some(pending) => pending.deliveries,
-        // As if it had been delivered just now.
+        // Treat it as if it had just been delivered.
         None if claim.force => 1,
         None => return Claimed::Left,
     };
     let deliveries = claim.deliveries.unwrap_or(before.saturating_add(u32::from(!claim.just_id)));
     let pending = Pending { delivered_ms: claim.delivered_ms, owner, deliveries };
     group.set_pending(id, pending);
-    telling.claim(group, id, pending);
+    propagator.claim(group, id, pending);
     Claimed::Taken
 }
 
@@ -224,8 +224,8 @@ fn write_claimed(out: &mut Writer<'_>, log: &Log, id: Id, claim: Claim) {
     }
 }
 
-/// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID]
-/// [LASTID lastid]
+/// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count]
+/// [FORCE] [JUSTID] [LASTID lastid]
 pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
     let (key, name) = (args.get(1), args.get(2));
@@ -236,22 +236,22 @@ pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let ids = args.iter_from(5).take_while(|id| Id::parse(id, 0).is_some()).count();
     let claim = Claim::parse(args, 5 + ids, min_idle, now_ms)?;
 
-    let mut telling = Telling { propagation: propagation.as_deref_mut(), key, group: name };
-    telling.instead();
+    let mut propagator = Telling { propagation: propagation.as_deref_mut(), key, group: name };
+    propagator.instead();
     let mut changes = 0;
-    let mut untold = claim.last_id > group.last_id;
-    if untold {
+    let mut must_propagate_position = claim.last_id > group.last_id;
+    if must_propagate_position {
         group.last_id = claim.last_id;
     }
     let (owner, is_new) = consumer_at_work(group, args.get(3), now_ms);
     if is_new {
-        telling.consumer(args.get(3));
+        propagator.consumer(args.get(3));
         changes += 1;
     }
     let (mark, mut taken) = (out.mark(), 0);
     for id in args.iter_from(5).take(ids) {
         let id = parse_id(id)?;
-        match claim_one(log, group, owner, id, claim, now_ms, &mut telling) {
+        match claim_one(log, group, owner, id, claim, now_ms, &mut propagator) {
             Claimed::Left => continue,
             Claimed::Gone => {}
             Claimed::Taken => {
@@ -259,16 +259,16 @@ pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 taken += 1;
             }
         }
-        // Claims say how far the group has read, too.
-        untold = false;
+        // A propagated claim also carries the group's last delivered ID.
+        must_propagate_position = false;
         changes += 1;
     }
     out.array_from(mark, taken);
     if taken > 0 {
         note_active(group, owner, now_ms);
     }
-    if untold {
-        telling.position(group);
+    if must_propagate_position {
+        propagator.position(group);
         changes += 1;
     }
     if is_new {
@@ -280,7 +280,7 @@ pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    /// Entries looked at for each that may be claimed.
+    /// Pending entries examined per entry that may be claimed.
     const ATTEMPTS: u64 = 10;
     let now_ms = now_ms(&ctx.keys);
     let min_idle = parse_or(args.get(4), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
@@ -303,12 +303,12 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let parts = stream_to_change(keys, key)?.and_then(|stream| stream.parts_mut(name));
     let (log, group) = parts.ok_or_else(|| no_key_or_group(key, name))?;
 
-    let mut telling = Telling { propagation: propagation.as_deref_mut(), key, group: name };
-    telling.instead();
+    let mut propagator = Telling { propagation: propagation.as_deref_mut(), key, group: name };
+    propagator.instead();
     let (owner, is_new) = consumer_at_work(group, args.get(3), now_ms);
     let mut changes = u64::from(is_new);
     if is_new {
-        telling.consumer(args.get(3));
+        propagator.consumer(args.get(3));
     }
     let claim = Claim { min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id, last_id: Id::MIN };
     let (mark, mut taken) = (out.mark(), 0);
@@ -322,7 +322,7 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     {
         attempts -= 1;
         next = id.next();
-        match claim_one(log, group, owner, id, claim, now_ms, &mut telling) {
+        match claim_one(log, group, owner, id, claim, now_ms, &mut propagator) {
             Claimed::Left => continue,
             Claimed::Gone => gone.push(id),
             Claimed::Taken => {
@@ -337,7 +337,7 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         note_active(group, owner, now_ms);
     }
     out.array_from(mark, taken);
-    // What came last in the making is first in the reply.
+    // The cursor is only known at the end, but comes first in the reply.
     let claimed = out.mark() - mark;
     out.array(3);
     write_id(out, following(group, next).unwrap_or(Id::MIN));
@@ -351,9 +351,9 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// A COUNT of entries to claim.
+/// Parses the COUNT of XAUTOCLAIM.
 fn claim_count(arg: &[u8]) -> Result<u64, Error> {
-    /// More would overflow Redis's reckoning.
+    /// A larger count would overflow in Redis.
     const MOST: i64 = i64::MAX / 16;
     let count = parse_i64(arg).filter(|count| (1..=MOST).contains(count));
     count.map(|count| count as u64).ok_or(Error::text("ERR COUNT must be > 0"))

@@ -1,6 +1,7 @@
-//! Deletion that takes account of consumer groups, as in Redis 8.2: XDELEX, XACKDEL, and trims with DELREF or ACKED.
+//! Deletion that is aware of consumer groups, as in Redis 8.2: XDELEX, XACKDEL, and trims with DELREF or ACKED.
 //!
-//! Replicas get the effects as XACK, XTRIM and XDEL, which Redis 7.0 knows and which do not depend on where blocks end.
+//! The effects are propagated as XACK, XTRIM and XDEL, which Redis 7.0 supports and which do not depend on block
+//! boundaries.
 
 use std::ops::Range;
 
@@ -15,14 +16,14 @@ const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_REFERENCED: i64 = 2;
 
-/// What happens to an entry that groups refer to.
+/// The policy for deleting an entry that consumer groups still reference.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum References {
-    /// KEEPREF: it is deleted, and its ID stays pending.
+    /// KEEPREF: the entry is deleted, and its ID stays pending.
     Keep,
-    /// DELREF: it is deleted, and acknowledged in all groups.
+    /// DELREF: the entry is deleted, and acknowledged in all groups.
     Delete,
-    /// ACKED: it is not deleted.
+    /// ACKED: the entry is not deleted.
     Respect,
 }
 
@@ -34,18 +35,18 @@ impl References {
     }
 }
 
-/// What a command has done to a stream, in the order in which it is propagated.
+/// The changes that a command made to a stream, in propagation order.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// By the name of the group.
+    /// The acknowledged IDs, by group name.
     acknowledged: Vec<(Vec<u8>, Vec<Id>)>,
-    /// The length that was left by removing the oldest entries.
+    /// The length of the stream after removing the oldest entries.
     trimmed_to: Option<u64>,
     deleted: Vec<Id>,
 }
 
 impl Effects {
-    /// Trims entry by entry.
+    /// Trims the stream entry by entry and returns the effects.
     pub fn of_trim(stream: &mut Stream, keep: Keep, precision: Precision, references: References) -> Effects {
         let mut effects = Effects::default();
         let (mut oldest, mut has_skipped, mut referenced) = (0, false, Vec::new());
@@ -88,7 +89,7 @@ impl Effects {
         }
     }
 
-    /// Deletes an entry if `references` allows it; the reply for its ID.
+    /// Deletes an entry if `references` allows it. Returns the reply for its ID.
     fn delete(&mut self, stream: &mut Stream, id: Id, references: References) -> i64 {
         if references == References::Respect && stream.is_referenced(id) {
             STILL_REFERENCED
@@ -111,7 +112,7 @@ impl Effects {
         ctx.propagate_in_chunks(&[b"XDEL", key], self.deleted.iter().map(text));
     }
 
-    /// Makes the effects of XDELEX or XACKDEL known to clients and replicas.
+    /// Emits the keyspace event for XDELEX or XACKDEL and propagates its effects.
     fn announce(&self, ctx: &mut Ctx<'_>, key: &[u8]) {
         if !self.deleted.is_empty() {
             ctx.keys.changed(key);
@@ -154,7 +155,7 @@ pub fn xackdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     for id in ids {
         if stream.group_mut(group).is_some_and(|group| group.acknowledge(id)) {
             acknowledged.push(id);
-            // A pending entry that was deleted earlier counts as deleted now.
+            // A pending entry that was deleted earlier is reported as deleted.
             let reply = effects.delete(stream, id, references);
             ctx.out.int(if reply == NOT_FOUND { DELETED } else { reply });
         } else {
@@ -169,7 +170,7 @@ pub fn xackdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The options from argument `i` on, in any order, and which arguments are IDs.
+/// Parses the options, in any order, starting at argument `i`. Returns the policy and the indices of the IDs.
 fn parse_options(args: &Args<'_>, mut i: usize) -> Result<(References, Range<usize>), Error> {
     let (mut references, mut ids) = (None, None);
     while i < args.len() {

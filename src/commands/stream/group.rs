@@ -1,4 +1,4 @@
-//! XGROUP: groups and their consumers come and go.
+//! XGROUP: creates, modifies and deletes consumer groups and their consumers.
 
 use super::{event, no_group, now_ms, parse_id, stream_to_change};
 use crate::commands::options::int;
@@ -12,7 +12,7 @@ const NO_KEY: Error = Error::text(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
 );
 
-/// What stands behind the ID of CREATE and SETID.
+/// The options after the ID in CREATE and SETID.
 #[derive(Default)]
 struct Options {
     mkstream: bool,
@@ -20,12 +20,12 @@ struct Options {
 }
 
 impl Options {
-    /// `makes`: MKSTREAM is an option, too.
-    fn parse(args: &Args<'_>, makes: bool) -> Result<Options, Error> {
+    /// Parses the options. `allows_mkstream` is true for CREATE.
+    fn parse(args: &Args<'_>, allows_mkstream: bool) -> Result<Options, Error> {
         let mut options = Options::default();
         let mut i = 5;
         while i < args.len() {
-            if makes && args.is(i, "mkstream") {
+            if allows_mkstream && args.is(i, "mkstream") {
                 options.mkstream = true;
                 i += 1;
                 continue;
@@ -43,19 +43,19 @@ impl Options {
         Ok(options)
     }
 
-    /// The counter for a group of `stream`, which cannot have read more entries than were ever added.
+    /// Returns the `entries_read` counter for a group of `stream`, capped at the number of entries ever added.
     fn entries_read_of(&self, stream: &Stream) -> Option<i64> {
         let added = i64::try_from(stream.log().entries_added()).unwrap_or(i64::MAX);
         self.entries_read.map(|read| read.min(added))
     }
 }
 
-/// The stream that must be there.
+/// Returns the stream at `key`, or an error if it is missing.
 fn required<'k>(ctx: &'k mut Ctx<'_>, key: &[u8]) -> Result<&'k mut Stream, Error> {
     stream_to_change(&mut ctx.keys, key)?.ok_or(NO_KEY)
 }
 
-/// The group that must be there.
+/// Returns the group that `args` names, or an error if it is missing.
 fn required_group<'k>(ctx: &'k mut Ctx<'_>, args: &Args<'_>) -> Result<&'k mut Group, Error> {
     let (key, name) = (args.get(2), args.get(3));
     required(ctx, key)?.group_mut(name).ok_or_else(|| no_group(key, name))
@@ -63,7 +63,7 @@ fn required_group<'k>(ctx: &'k mut Ctx<'_>, args: &Args<'_>) -> Result<&'k mut G
 
 /// XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]
 pub fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    /// Arguments with every option once.
+    /// The argument count with every option given once.
     const MOST_ARGS: usize = 8;
     let options = Options::parse(args, true)?;
     let (key, name) = (args.get(2), args.get(3));
@@ -123,7 +123,7 @@ pub fn xgroup_destroy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let destroyed = removed.is_some();
     if let Some(removed) = removed {
         lazy_free::free_later(Box::new(removed.into_object()));
-        // Those who wait for news of the group have to be told.
+        // Wake the clients that are blocked on this group.
         ctx.keys.changed(key);
         event(&mut ctx.keys, key, "xgroup-destroy");
         ctx.changed(1);

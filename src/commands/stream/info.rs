@@ -1,4 +1,4 @@
-//! XINFO: what a stream, its groups and their consumers are made of.
+//! XINFO: introspection of a stream, its groups and their consumers.
 
 use super::{at_most, no_group, now_ms, stream, write_entries, write_entry, write_id};
 use crate::commands::options::int;
@@ -6,7 +6,7 @@ use crate::commands::{Ctx, Error, Outcome, introspect, table};
 use crate::resp::{Args, Writer};
 use crate::types::stream::{Consumer, Entries, Group, Id, Log, Stream};
 
-/// Entries that FULL shows of each list, unless a COUNT says otherwise.
+/// Entries per list that FULL shows without a COUNT.
 const SHOWN: u64 = 10;
 
 const ID_BYTES: usize = size_of::<Id>();
@@ -160,11 +160,11 @@ fn write_consumer(out: &mut Writer<'_>, group: &Group, consumer: &Consumer, show
     }
 }
 
-/// How many nodes Redis's radix tree of the blocks' IDs has: a leaf for each block, a node where IDs part, and one for each run of bytes
-/// between those.
+/// Returns the node count of the radix tree that Redis would build from the block IDs: a leaf per block, a node per
+/// fork, and a node per run of bytes between those.
 fn radix_tree_nodes(log: &Log) -> usize {
     let mut nodes = log.blocks().max(1);
-    // Where the IDs seen so far part from the last one, ascending.
+    // The depths at which earlier IDs diverge from the last one, in ascending order.
     let mut forks: Vec<usize> = Vec::new();
     let mut last: Option<[u8; ID_BYTES]> = None;
     for id in log.block_ids().map(Id::to_bytes) {
@@ -185,7 +185,8 @@ fn radix_tree_nodes(log: &Log) -> usize {
     nodes
 }
 
-/// Takes out the forks that lie deeper than `below`, which is a fork itself; the nodes that they are, and that lead to them.
+/// Pops the forks that are deeper than the fork `below`. Returns the number of nodes for them and the runs leading to
+/// them.
 fn close_forks(forks: &mut Vec<usize>, below: Option<usize>) -> usize {
     let mut nodes = 0;
     while let Some(fork) = forks.pop_if(|fork| Some(*fork) > below) {
@@ -194,7 +195,8 @@ fn close_forks(forks: &mut Vec<usize>, below: Option<usize>) -> usize {
     nodes
 }
 
-/// Whether there are bytes between a node and the fork above it, which has the first byte behind itself: a node for them.
+/// Returns 1 if a run of bytes separates the node at `depth` from its parent `fork`, else 0. The fork itself holds the
+/// first byte.
 fn run_above(depth: usize, fork: Option<usize>) -> usize {
     usize::from(depth > fork.map_or(0, |fork| fork + 1))
 }

@@ -1,17 +1,18 @@
 //! The stream commands.
 //!
-//! A stream is never compact: it stands in the keyspace as [`Stream`] from its first entry on, and stays when its last entry goes.
+//! A stream has no compact encoding. It is stored as a [`Stream`] from its first entry on, and remains after its last
+//! entry is deleted.
 //!
-//! - here: what the others share, and the commands over the entries alone
-//! - `add`: XADD and XTRIM, which trim alike
-//! - `delete`: XDELEX, XACKDEL, and trims that take account of groups
+//! - this file: shared helpers, XLEN, XDEL and XSETID
+//! - `add`: XADD and XTRIM, which share the trim logic
+//! - `delete`: XDELEX, XACKDEL, and trims that are aware of groups
 //! - `range`: XRANGE and XREVRANGE
-//! - `read`: XREAD and XREADGROUP, which may wait
-//! - `claim`: what happens to pending entries
+//! - `read`: XREAD and XREADGROUP, which may block
+//! - `claim`: commands on pending entries
 //! - `group`: XGROUP
 //! - `info`: XINFO
 //!
-//! What changes only a group or its consumers is no change of the key's value to those who watch the key, as in Redis.
+//! As in Redis, a change to only a group or its consumers does not count as a modification for WATCH.
 
 mod add;
 mod claim;
@@ -41,7 +42,7 @@ use crate::types::stream::{BoundError, Entries, Entry, Group, Id, MAX_ID_TEXT, O
 
 const INVALID_ID: Error = Error::text("ERR Invalid stream ID specified as stream command argument");
 
-/// The stream at a key, for a reading command.
+/// Looks up the stream at `key` for reading.
 fn stream<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k Stream>, Error> {
     Ok(match keys.collection::<Stream>(key)? {
         None => None,
@@ -50,7 +51,7 @@ fn stream<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k Stream
     })
 }
 
-/// The stream at a key, for a command that changes it.
+/// Looks up the stream at `key` for writing.
 fn stream_to_change<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k mut Stream>, Error> {
     Ok(match keys.collection_to_change::<Stream>(key)? {
         None => None,
@@ -59,17 +60,17 @@ fn stream_to_change<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<
     })
 }
 
-/// Now, as the times of consumers and pending entries are written.
+/// Returns the current time as the `i64` that consumers and pending entries use.
 fn now_ms(keys: &KeyView<'_>) -> i64 {
     keys.now_ms() as i64
 }
 
-/// An entry's ID, without `-` and `+`.
+/// Parses an entry ID. `-` and `+` are not allowed.
 fn parse_id(arg: &[u8]) -> Result<Id, Error> {
     Id::parse(arg, 0).ok_or(INVALID_ID)
 }
 
-/// Where an interval begins.
+/// Parses the start of an ID range.
 fn parse_start(arg: &[u8]) -> Result<Id, Error> {
     Id::parse_start(arg).map_err(|error| match error {
         BoundError::NoId => INVALID_ID,
@@ -77,7 +78,7 @@ fn parse_start(arg: &[u8]) -> Result<Id, Error> {
     })
 }
 
-/// Where an interval ends.
+/// Parses the end of an ID range.
 fn parse_end(arg: &[u8]) -> Result<Id, Error> {
     Id::parse_end(arg).map_err(|error| match error {
         BoundError::NoId => INVALID_ID,
@@ -85,12 +86,12 @@ fn parse_end(arg: &[u8]) -> Result<Id, Error> {
     })
 }
 
-/// A COUNT of elements at most; below zero is none.
+/// Parses a COUNT. A negative value counts as 0.
 fn parse_count(arg: &[u8]) -> Result<u64, Error> {
     Ok(int(arg)?.max(0) as u64)
 }
 
-/// An integer, with an error of its own.
+/// Parses an integer, failing with the given error text.
 fn parse_or(arg: &[u8], error: &'static str) -> Result<i64, Error> {
     parse_i64(arg).ok_or(Error::text(error))
 }
@@ -124,10 +125,10 @@ fn write_entry(out: &mut Writer<'_>, entry: &Entry<'_>) {
     }
 }
 
-/// Writes the entries, as an array of `most` at most.
-fn write_entries(out: &mut Writer<'_>, mut entries: impl Entries, most: usize) {
+/// Writes up to `max_count` entries as an array.
+fn write_entries(out: &mut Writer<'_>, mut entries: impl Entries, max_count: usize) {
     let (mark, mut count) = (out.mark(), 0);
-    while count < most
+    while count < max_count
         && let Some(entry) = entries.next()
     {
         write_entry(out, &entry);
@@ -136,12 +137,12 @@ fn write_entries(out: &mut Writer<'_>, mut entries: impl Entries, most: usize) {
     out.array_from(mark, count);
 }
 
-/// `count` elements at most, 0 for all.
+/// Converts a COUNT to a limit. 0 means unlimited.
 fn at_most(count: u64) -> usize {
     if count == 0 { usize::MAX } else { usize::try_from(count).unwrap_or(usize::MAX) }
 }
 
-/// The group's consumer of a name, who tries something now; and whether it is new.
+/// Finds or creates the named consumer and updates its seen time. Also returns whether it is new.
 fn consumer_at_work(group: &mut Group, name: &[u8], now_ms: i64) -> (Owner, bool) {
     if let Some(owner) = group.find_consumer(name) {
         if let Some(consumer) = group.consumer_mut(owner) {
@@ -151,18 +152,18 @@ fn consumer_at_work(group: &mut Group, name: &[u8], now_ms: i64) -> (Owner, bool
     }
     match group.create_consumer(name, now_ms) {
         Some(owner) => (owner, true),
-        None => unreachable!("a consumer that is not there can be created"),
+        None => unreachable!("creating a missing consumer cannot fail"),
     }
 }
 
-/// A consumer got an entry.
+/// Records that a consumer received an entry.
 fn note_active(group: &mut Group, owner: Owner, now_ms: i64) {
     if let Some(consumer) = group.consumer_mut(owner) {
         consumer.active_ms = now_ms;
     }
 }
 
-/// What replicas are told of a group of a stream.
+/// Propagates changes to one consumer group of a stream.
 struct Telling<'p, 'a> {
     propagation: Option<&'p mut Propagation>,
     key: &'a [u8],
@@ -170,21 +171,22 @@ struct Telling<'p, 'a> {
 }
 
 impl Telling<'_, '_> {
-    /// Nothing is told but what follows.
+    /// Suppresses the original command, so that only the following calls are propagated.
     fn instead(&mut self) {
         if let Some(propagation) = &mut self.propagation {
             propagation.nothing();
         }
     }
 
-    /// A consumer was created.
+    /// Propagates the creation of a consumer.
     fn consumer(&mut self, name: &[u8]) {
         if let Some(propagation) = &mut self.propagation {
             propagation.push(&[b"XGROUP", b"CREATECONSUMER", self.key, self.group, name]);
         }
     }
 
-    /// An entry is pending as it now is. For one that is no longer in the stream: that it is pending no more.
+    /// Propagates the current pending state of an entry. If the entry was deleted from the stream, the replica drops it
+    /// from the pending list.
     fn claim(&mut self, group: &Group, id: Id, pending: Pending) {
         let Some(propagation) = &mut self.propagation else { return };
         let Some(consumer) = group.consumer(pending.owner) else { return };
@@ -207,7 +209,7 @@ impl Telling<'_, '_> {
         ]);
     }
 
-    /// How far the group has read.
+    /// Propagates the group's read position.
     fn position(&mut self, group: &Group) {
         let Some(propagation) = &mut self.propagation else { return };
         let mut read = itoa::Buffer::new();

@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP: what comes behind an ID, now or as soon as it is there.
+//! XREAD and XREADGROUP: read the entries after an ID, optionally blocking until they arrive.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,26 +30,26 @@ impl Command {
     }
 }
 
-/// A group, and who reads for it.
+/// A group and the consumer that reads from it.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     group: &'a [u8],
     consumer: &'a [u8],
 }
 
-/// The word of an option.
+/// The keyword of an option.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Word {
     Block,
     Count,
     Group,
     NoAck,
-    /// The last one: all that follows belongs to it.
+    /// The last option. All remaining arguments belong to it.
     Streams,
 }
 
 impl Word {
-    /// The option at an argument, if it is one and has its operands, and how many it has at least.
+    /// Returns the option at argument `i` and its minimum operand count, or `None` if it is unknown or lacks operands.
     fn at(args: &Args<'_>, i: usize) -> Option<(Word, usize)> {
         const WORDS: [(&str, Word, usize); 5] = [
             ("block", Word::Block, 1),
@@ -58,13 +58,13 @@ impl Word {
             ("group", Word::Group, 2),
             ("noack", Word::NoAck, 0),
         ];
-        let behind = args.len() - i - 1;
-        let found = WORDS.iter().find(|(name, _, operands)| behind >= *operands && args.is(i, name));
+        let remaining = args.len() - i - 1;
+        let found = WORDS.iter().find(|(name, _, operands)| remaining >= *operands && args.is(i, name));
         found.map(|(_, word, operands)| (*word, *operands))
     }
 }
 
-/// The keys of the streams that XREAD and XREADGROUP read, behind whatever options.
+/// Returns the keys of XREAD and XREADGROUP, which follow the options.
 pub fn streams(args: &Args<'_>) -> Option<KeyRange> {
     let mut i = 1;
     while i < args.len() {
@@ -76,21 +76,21 @@ pub fn streams(args: &Args<'_>) -> Option<KeyRange> {
     None
 }
 
-/// The arguments from `first` on are as many keys as IDs. `None`: they are not.
+/// Returns the first half of the arguments from `first` on: the keys. Returns `None` if keys and IDs cannot pair up.
 fn first_half(args: &Args<'_>, first: usize) -> Option<Range<usize>> {
     let count = args.len() - first;
     count.is_multiple_of(2).then_some(first..first + count / 2)
 }
 
-/// What the arguments say.
+/// The parsed arguments of XREAD and XREADGROUP.
 struct Options<'a> {
-    /// 0 for all.
+    /// Maximum entries per stream. 0 means unlimited.
     count: u64,
-    /// With BLOCK: until when.
+    /// Set by BLOCK: the deadline, or `Some(None)` to wait forever.
     until_ms: Option<Option<u64>>,
     reader: Option<Reader<'a>>,
     no_ack: bool,
-    /// The arguments that are keys; as many IDs follow.
+    /// Indices of the keys. The same number of IDs follows.
     keys: Range<usize>,
 }
 
@@ -127,7 +127,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The argument that is the ID for the stream of this key.
+    /// Returns the index of the ID argument for the key at index `key`.
     fn id_at(&self, key: usize) -> usize {
         key + self.keys.len()
     }
@@ -173,18 +173,18 @@ pub fn xread(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.out.null_array();
         return Ok(());
     };
-    let behind = resolve(ctx, args, &options)?;
+    let after_ids = resolve(ctx, args, &options)?;
     let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, AtTimeout::NullArray);
-    ctx.block_for(block.with_news(behind.into_iter().map(News::After).collect()));
+    ctx.block_for(block.with_news(after_ids.into_iter().map(News::After).collect()));
     Ok(())
 }
 
-/// The ID behind which XREAD reads.
+/// Resolves the ID after which XREAD reads.
 fn after(id: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
     let last_id = || stream.map_or(Id::MIN, |stream| stream.log().last_id());
     match id {
         b"$" => Ok(last_id()),
-        // The last entry, or the first to come.
+        // Read the last entry or, if there is none, the next one added.
         b"+" => Ok(stream.and_then(|stream| stream.log().last_live_id()).and_then(Id::prev).unwrap_or_else(last_id)),
         b">" => Err(Error::text(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
@@ -193,26 +193,27 @@ fn after(id: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
     }
 }
 
-/// The client waits, and what it waits behind is settled now: what its `$` and `+` stood for.
+/// Resolves the IDs of a client that is about to block, so that `$` and `+` keep their current meaning on the next
+/// call.
 fn resolve(ctx: &mut Ctx<'_>, args: &Args<'_>, options: &Options<'_>) -> Result<Vec<Id>, Error> {
     let is_symbol = |id: &[u8]| matches!(id, b"$" | b"+");
-    let mut behind = Vec::with_capacity(options.keys.len());
+    let mut after_ids = Vec::with_capacity(options.keys.len());
     for at in options.keys.clone() {
         let id = args.get(options.id_at(at));
-        // Called again, it has no symbols left, and only one of its keys at hand.
+        // On a repeated call only one key is accessible, but no symbolic IDs remain.
         let stream = if is_symbol(id) { stream(&mut ctx.keys, args.get(at))? } else { None };
-        behind.push(after(id, stream)?);
+        after_ids.push(after(id, stream)?);
     }
     if args.iter_from(options.keys.end).any(is_symbol) {
         let mut again = OwnedArgs::default();
         (0..options.keys.end).for_each(|i| again.push_of(args, i));
-        behind.iter().for_each(|id| again.push(id.text(&mut [0; MAX_ID_TEXT])));
+        after_ids.iter().for_each(|id| again.push(id.text(&mut [0; MAX_ID_TEXT])));
         ctx.call_again_with(again);
     }
-    Ok(behind)
+    Ok(after_ids)
 }
 
-/// Writes what comes before the entries of a stream.
+/// Writes the header that precedes the entries of a stream.
 fn begin_stream(out: &mut Writer<'_>, key: &[u8]) {
     if out.proto() == Proto::Resp2 {
         out.array(2);
@@ -221,7 +222,7 @@ fn begin_stream(out: &mut Writer<'_>, key: &[u8]) {
 }
 
 impl Writer<'_> {
-    /// What was written since `mark` are so many streams with their entries: in RESP3 a map, in RESP2 an array of pairs.
+    /// Wraps the `streams` streams written since `mark`: in a map for RESP3, in an array of pairs for RESP2.
     fn map_of_streams(&mut self, mark: usize, streams: usize) {
         match self.proto() {
             Proto::Resp2 => self.array_from(mark, streams),
@@ -258,7 +259,7 @@ pub fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     };
     let news = vec![News::ForGroup(Arc::from(reader.group)); options.keys.len()];
     let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, AtTimeout::NullArray);
-    // A group goes with its stream, and then nothing can come for it.
+    // Deleting the stream deletes the group, so the client would otherwise wait in vain.
     ctx.block_for(block.with_news(news).waking_when_gone());
     Ok(())
 }
@@ -273,12 +274,12 @@ fn no_group_to_read(key: &[u8], group: &[u8]) -> Error {
     ])
 }
 
-/// From where a consumer reads.
+/// The position from which a consumer reads.
 #[derive(Clone, Copy)]
 enum From {
-    /// `>`: what nobody of its group has got yet.
+    /// `>`: entries not yet delivered to any consumer of the group.
     New,
-    /// What it has got behind this ID and not acknowledged.
+    /// The consumer's own pending entries after this ID.
     History(Id),
 }
 
@@ -294,7 +295,7 @@ impl From {
             b"$" => Err(meaningless('$')),
             b"+" => Err(meaningless('+')),
             id => Ok(match parse_id(id)? {
-                // Nothing lies behind it: Redis takes it for the other.
+                // No entry can follow the maximum ID, and Redis treats it as `>`.
                 Id::MAX => From::New,
                 id => From::History(id),
             }),
@@ -302,7 +303,7 @@ impl From {
     }
 }
 
-/// Reads one stream for a consumer. Whether there was an answer, if an empty one.
+/// Reads one stream for a consumer. Returns whether the stream appears in the reply, possibly with no entries.
 fn read_for_group(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -314,10 +315,10 @@ fn read_for_group(
     let Ctx { keys, out, propagation, .. } = ctx;
     let parts = stream_to_change(keys, key)?.and_then(|stream| stream.parts_mut(reader.group));
     let (log, group) = parts.ok_or_else(|| no_group_to_read(key, reader.group))?;
-    let mut telling = Telling { propagation: propagation.as_deref_mut(), key, group: reader.group };
+    let mut propagator = Telling { propagation: propagation.as_deref_mut(), key, group: reader.group };
     let (owner, is_new) = consumer_at_work(group, reader.consumer, now_ms);
     if is_new {
-        telling.consumer(reader.consumer);
+        propagator.consumer(reader.consumer);
     }
     let count = at_most(options.count);
     let served = match from {
@@ -330,7 +331,7 @@ fn read_for_group(
             begin_stream(out, key);
             let acknowledged = if options.no_ack { Acknowledged::AtOnce } else { Acknowledged::Later };
             let delivery = Delivery { log, owner, now_ms, acknowledged };
-            delivery.write(out, group, count, &mut telling);
+            delivery.write(out, group, count, &mut propagator);
             true
         }
         From::New => false,
@@ -342,7 +343,7 @@ fn read_for_group(
     Ok(served)
 }
 
-/// Writes what is pending with a consumer behind an ID: it is delivered once more.
+/// Redelivers a consumer's pending entries after `id` and writes them to the reply.
 fn write_history(out: &mut Writer<'_>, log: &Log, group: &mut Group, owner: Owner, id: Id, count: usize, now_ms: i64) {
     let (mark, mut written) = (out.mark(), 0);
     let mut next = id.next();
@@ -355,7 +356,7 @@ fn write_history(out: &mut Writer<'_>, log: &Log, group: &mut Group, owner: Owne
                 write_entry(out, &entry);
                 group.redeliver(id, now_ms);
             }
-            // Deleted meanwhile: the consumer may acknowledge it.
+            // The entry was deleted. The consumer can still acknowledge it.
             None => {
                 out.array(2);
                 write_id(out, id);
@@ -375,7 +376,7 @@ enum Acknowledged {
     Later,
 }
 
-/// Entries that are new to a group, for one of its consumers.
+/// The delivery of a group's new entries to one of its consumers.
 struct Delivery<'l> {
     log: &'l Log,
     owner: Owner,
@@ -384,7 +385,7 @@ struct Delivery<'l> {
 }
 
 impl Delivery<'_> {
-    fn write(&self, out: &mut Writer<'_>, group: &mut Group, count: usize, telling: &mut Telling<'_, '_>) {
+    fn write(&self, out: &mut Writer<'_>, group: &mut Group, count: usize, propagator: &mut Telling<'_, '_>) {
         let (mark, mut written) = (out.mark(), 0);
         let Some(start) = group.last_id.next() else { return out.array(0) };
         let mut entries = self.log.range(start, Id::MAX);
@@ -396,14 +397,14 @@ impl Delivery<'_> {
             if self.acknowledged == Acknowledged::Later {
                 group.deliver(entry.id, self.owner, self.now_ms);
                 if let Some(pending) = group.get_pending(entry.id) {
-                    telling.claim(group, entry.id, pending);
+                    propagator.claim(group, entry.id, pending);
                 }
             }
             written += 1;
         }
         out.array_from(mark, written);
         if written > 0 {
-            telling.position(group);
+            propagator.position(group);
             if self.acknowledged == Acknowledged::Later {
                 note_active(group, self.owner, self.now_ms);
             }

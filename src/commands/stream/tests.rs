@@ -1,7 +1,9 @@
+//! Tests of the stream commands.
+
 use crate::commands::testing::Node;
 use crate::resp::Proto;
 
-/// A stream `s` with entries 1-0 to 5-0.
+/// Returns a node with a stream `s` that has entries 1-0 to 5-0.
 fn node() -> Node {
     let mut node = Node::new();
     for ms in 1..=5 {
@@ -10,7 +12,7 @@ fn node() -> Node {
     node
 }
 
-/// The same with a group `g` whose consumer `alice` has got the first three.
+/// Like [`node`], plus a group `g` whose consumer `alice` has received the first three entries.
 fn with_group() -> Node {
     let mut node = node();
     node.run("XGROUP CREATE s g 0");
@@ -49,7 +51,7 @@ fn approximate_trims_go_to_replicas_as_exact_ones() {
     assert_eq!(node.ask("EXISTS s"), ":1\r\n", "an empty stream stays");
 }
 
-/// What a Redis primary makes of its client's `~` and LIMIT.
+/// A Redis primary rewrites its client's `~` and LIMIT to this form.
 #[test]
 fn a_primary_may_give_a_limit_with_an_exact_trim() {
     let mut node = node();
@@ -96,10 +98,10 @@ fn claims_go_to_replicas_with_their_times() {
         ]
     );
     node.run("XDEL s 2-0");
-    let told = node.propagated("XAUTOCLAIM s g bob 100 0 JUSTID");
-    assert_eq!(told.len(), 2);
-    assert!(told[0].starts_with("XCLAIM s g alice 0 2-0 TIME"), "{told:?}");
-    assert!(told[1].starts_with("XCLAIM s g bob 0 3-0 TIME"), "{told:?}");
+    let logged = node.propagated("XAUTOCLAIM s g bob 100 0 JUSTID");
+    assert_eq!(logged.len(), 2);
+    assert!(logged[0].starts_with("XCLAIM s g alice 0 2-0 TIME"), "{logged:?}");
+    assert!(logged[1].starts_with("XCLAIM s g bob 0 3-0 TIME"), "{logged:?}");
     assert_eq!(node.propagated("XCLAIM s g bob 0 9-9 LASTID 4-0"), ["XGROUP SETID s g 4-0 ENTRIESREAD 3"]);
     assert_eq!(node.propagated("XCLAIM s g bob 0 9-9"), [""; 0]);
     assert_eq!(node.ask("XPENDING s g"), "*4\r\n:2\r\n$3\r\n1-0\r\n$3\r\n3-0\r\n*1\r\n*2\r\n$3\r\nbob\r\n$1\r\n2\r\n");
@@ -132,7 +134,7 @@ fn streams_in_resp3() {
     assert!(node.ask("XINFO CONSUMERS s g").starts_with("*1\r\n%4\r\n$4\r\nname\r\n$5\r\nalice\r\n"));
 }
 
-/// Redis 7.2 tells a consumer that tries from one that gets something.
+/// Redis 7.2 distinguishes a consumer's attempts (seen) from its successful reads (active).
 #[test]
 fn seen_and_active() {
     let mut node = with_group();

@@ -1,4 +1,5 @@
-//! Comparisons of a stored string with a value or a digest: DIGEST, DELEX, DELIFEQ, and the conditions that SET shares with them.
+//! Comparisons of a stored string with a value or a digest: DIGEST, DELEX, DELIFEQ, and the conditions that SET shares
+//! with them.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,7 +11,7 @@ use crate::resp::Args;
 
 const DIGEST_DIGITS: usize = 16;
 
-/// XXH3 with 64 bits, in hexadecimal.
+/// Returns the 64-bit XXH3 hash of `bytes` in hexadecimal.
 fn digest_of(bytes: &[u8]) -> String {
     format!("{:0DIGEST_DIGITS$x}", xxh3_64(bytes))
 }
@@ -34,7 +35,8 @@ impl Comparison {
         keyword(word, &WORDS)
     }
 
-    /// A missing key differs from every operand. As in Redis, only the length of a digest is checked, and only if the key exists.
+    /// Evaluates the comparison. A missing key differs from every operand. As in Redis, only the length of a digest is
+    /// validated, and only if the key exists.
     pub(super) fn holds(self, value: Option<StrRef<'_>>, operand: &[u8]) -> Result<bool, Error> {
         let wants_equal = matches!(self, Comparison::Equal | Comparison::DigestEqual);
         let Some(value) = value else { return Ok(!wants_equal) };

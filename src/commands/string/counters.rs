@@ -1,4 +1,4 @@
-//! Strings as numbers: INCR and its relatives.
+//! Counter commands: INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT.
 
 use super::bytes_of;
 use crate::commands::options::int;
@@ -58,7 +58,7 @@ pub fn incrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     let text = new.to_text();
     ctx.out.bulk(text.as_bytes());
-    // The sum itself: another machine might round another way.
+    // Propagate the sum itself, because another machine might round differently.
     ctx.propagate_as(&[b"SET", key, text.as_bytes(), b"KEEPTTL"]);
     ctx.keys.set_string(key, NewStr::Text(text.into()), Expiry::Keep);
     ctx.string_event(key, "incrbyfloat");

@@ -1,4 +1,4 @@
-//! INCREX: an increment within bounds, and the key's expiry, in one command. As in Redis 8.8.
+//! INCREX: a bounded increment combined with an expiry update, as in Redis 8.8.
 
 use super::set::propagate;
 use super::{bytes_of, delete};
@@ -22,10 +22,10 @@ struct Options<'a> {
     /// The bounds are parsed once the type of the increment is known.
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
-    /// SATURATE: a result out of bounds becomes the bound, instead of being refused.
+    /// SATURATE: clamp an out-of-bounds result instead of rejecting it.
     saturates: bool,
     lifetime: Lifetime<'a>,
-    /// ENX: an expiry that the key has already stays.
+    /// ENX: keep the key's existing expiry, if it has one.
     keeps_expiry: bool,
 }
 
@@ -46,7 +46,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Takes in the option at argument `i`; how many arguments it has. None may be repeated.
+    /// Parses the option at argument `i` and returns the number of arguments it consumes. Options may not be repeated.
     fn take(&mut self, args: &Args<'a>, i: usize) -> Result<usize, Error> {
         if args.is(i, "saturate") && !self.saturates {
             self.saturates = true;
@@ -77,7 +77,7 @@ impl<'a> Options<'a> {
         Ok(())
     }
 
-    /// What becomes of the key's expiry if the increment is applied.
+    /// Returns the expiry to set if the increment is applied.
     fn expiry(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Expiry, Error> {
         match self.lifetime {
             Lifetime::Unsaid if self.keeps_expiry => Err(Error::text("ERR ENX flag requires an expiration")),

@@ -1,8 +1,8 @@
 //! LCS: the longest common subsequence of two strings.
 //!
-//! The textbook table of prefix lengths is filled row by row, keeping only the latest row and, where the way back through the
-//! table is wanted, one bit a cell: which neighbour was the longer one. That is 1/32 of the memory of a full table. The limit
-//! on the table's size is still that of a full one, as it is what clients of Redis meet.
+//! The textbook table of prefix lengths is filled row by row, keeping only the latest row. If backtracking is needed,
+//! one bit per cell records which neighbour was longer, which takes 1/32 of the memory of a full table. The size limit
+//! still assumes a full table, to match Redis.
 
 use bytes::Bytes;
 
@@ -12,13 +12,13 @@ use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::StrRef;
 use crate::resp::Args;
 
-/// Bytes that one cell of a full table takes.
+/// Bytes per cell of a full table.
 const CELL_BYTES: u128 = 4;
 
 /// Longest string that is accepted: positions and lengths are 32 bits wide.
 const MAX_STRING_BYTES: usize = u32::MAX as usize - 2;
 
-/// What LCS replies with.
+/// The kind of reply that LCS returns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Report {
     Subsequence,
@@ -70,7 +70,7 @@ impl Options {
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]
 pub fn lcs(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    // Both are looked up before either is refused.
+    // Both keys are looked up before either error is returned.
     let (a, b) = (read(ctx, args.get(1)), read(ctx, args.get(2)));
     let (a, b) = (a?, b?);
     let options = Options::parse(args)?;
@@ -92,7 +92,7 @@ pub fn lcs(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The string at `key`, empty if there is none.
+/// Returns the string at `key`, or an empty string if the key is missing.
 fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Bytes, Error> {
     match ctx.keys.string(key) {
         Ok(Some(StrRef::Shared(bytes))) => Ok(bytes.clone()),
@@ -132,17 +132,17 @@ fn reply_matches(ctx: &mut Ctx<'_>, runs: &[Run], len: u32, options: &Options) {
     ctx.out.int(i64::from(len));
 }
 
-/// Bytes of the subsequence that are neighbours in both strings.
+/// A part of the subsequence that is contiguous in both strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Run {
-    /// Where it starts in the first string.
+    /// The start offset in the first string.
     a: usize,
-    /// Where it starts in the second string.
+    /// The start offset in the second string.
     b: usize,
     len: usize,
 }
 
-/// The runs of the longest common subsequence, the last one first, and its length.
+/// Returns the runs of the longest common subsequence in reverse order, and its total length.
 fn runs(a: &[u8], b: &[u8]) -> (Vec<Run>, u32) {
     let mut up_is_longer = Bits::new(a.len() * b.len());
     let len = prefix_lengths(a, b, |i, j| up_is_longer.set(i * b.len() + j));
@@ -166,10 +166,10 @@ fn runs(a: &[u8], b: &[u8]) -> (Vec<Run>, u32) {
     (runs, len)
 }
 
-/// The length of the longest common subsequence. Calls `up_is_longer` with the positions of each pair of differing bytes at
-/// which leaving out the byte of `a` keeps more than leaving out that of `b`.
+/// Returns the length of the longest common subsequence. Calls `up_is_longer` with the positions of each pair of
+/// differing bytes where skipping the byte of `a` gives a longer result than skipping the byte of `b`.
 fn prefix_lengths(a: &[u8], b: &[u8], mut up_is_longer: impl FnMut(usize, usize)) -> u32 {
-    // lengths[j + 1]: for the prefix of `a` done so far and the first j + 1 bytes of `b`
+    // `lengths[j + 1]` is the LCS length of the processed prefix of `a` and the first `j + 1` bytes of `b`.
     let mut lengths = vec![0u32; b.len() + 1];
     for (i, x) in a.iter().enumerate() {
         let mut diagonal = 0;
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(runs, [Run { a: 4, b: 5, len: 4 }, Run { a: 2, b: 0, len: 2 }]);
     }
 
-    /// All subsequences, tried one by one.
+    /// Computes the LCS length by trying all subsequences.
     fn longest_by_force(a: &[u8], b: &[u8]) -> u32 {
         (0u32..1 << a.len())
             .filter(|mask| {

@@ -1,11 +1,11 @@
 //! The string commands.
 //!
-//! A string is stored as an integer, inside its entry, or in an allocation that replies share ([`StrRef`]); commands that only
-//! read never turn one form into another, and GET, SET and INCR allocate nothing of their own.
+//! A string is stored as an integer, inline in its entry, or in an allocation that replies share ([`StrRef`]).
+//! Read-only commands never change the encoding. GET, SET and INCR make no allocations of their own.
 //!
-//! - here: GET and its relatives, several keys at once
-//! - `set`: SET and what it generalises
-//! - `counters`: INCR and its relatives
+//! - this file: GET and its variants, and the multi-key commands
+//! - `set`: SET and the commands it generalises
+//! - `counters`: INCR and its variants
 //! - `increx`: INCREX, a counter with bounds and an expiry
 //! - `compare`: conditions on a value or its digest
 //! - `range`: parts of strings
@@ -31,7 +31,7 @@ use super::{Ctx, Error, Outcome};
 use crate::keyspace::{Expiry, NewStr, StrRef};
 use crate::resp::{Args, Writer};
 
-/// Argument `i` as a value to store: a large one keeps the allocation it was received in.
+/// Returns argument `i` as a value to store. A large argument keeps the allocation it was received in.
 #[inline]
 fn new_string<'a>(args: &Args<'a>, i: usize) -> NewStr<'a> {
     match args.separate(i) {
@@ -50,7 +50,7 @@ pub(super) fn write_string(out: &mut Writer<'_>, value: StrRef<'_>) {
     }
 }
 
-/// The bytes of a stored string; those of an integer are written into `digits`.
+/// Returns the bytes of a stored string. An integer is formatted into `digits`.
 #[inline]
 pub(super) fn bytes_of<'a>(value: StrRef<'a>, digits: &'a mut itoa::Buffer) -> &'a [u8] {
     match value {
@@ -64,7 +64,7 @@ pub(super) fn len_of(value: StrRef<'_>) -> usize {
     bytes_of(value, &mut itoa::Buffer::new()).len()
 }
 
-/// Deletes a key, propagated as DEL; whether it was there.
+/// Deletes a key and propagates DEL. Returns whether the key existed.
 fn delete(ctx: &mut Ctx<'_>, key: &[u8]) -> bool {
     let deleted = ctx.keys.remove(key);
     if deleted {
@@ -75,7 +75,7 @@ fn delete(ctx: &mut Ctx<'_>, key: &[u8]) -> bool {
     deleted
 }
 
-/// Replies with the string at `key`, or null; whether the key is there.
+/// Replies with the string at `key`, or null. Returns whether the key exists.
 #[inline]
 fn reply_with_string(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
     match ctx.keys.string(key)? {
@@ -174,7 +174,7 @@ pub fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     for key in args.iter_from(1) {
         match ctx.keys.string(key) {
             Ok(Some(value)) => write_string(&mut ctx.out, value),
-            // Of another type: as good as absent, so that the others can be read.
+            // A key of another type counts as missing, so that the other keys can still be read.
             Ok(None) | Err(_) => ctx.out.null(),
         }
     }

@@ -46,7 +46,7 @@ pub fn setrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.out.int(old_len as i64);
         return Ok(());
     }
-    // Neither overflows: the offset was an i64, the length is that of an argument.
+    // This cannot overflow: the offset fits in an i64, and the length is that of an argument.
     let end = offset + part.len() as u64;
     check_string_length(ctx, end)?;
     let bytes = ctx.keys.string_bytes_mut(key, end as usize)?;
@@ -72,7 +72,8 @@ pub fn getrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     };
     let range = range.start as usize..range.end as usize;
     match value {
-        // Of less than half a copy: the reply would hold on to the whole value, which may be gone from the keyspace by the time the client reads.
+        // Copy a range that is less than half of the value. A slice would keep the whole value allocated until the
+        // client reads it, even if the key is deleted.
         StrRef::Shared(bytes) if range.len() < bytes.len() / 2 => {
             ctx.out.bulk_shared(&Bytes::copy_from_slice(&bytes[range]));
         }

@@ -55,7 +55,7 @@ fn set_until(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) 
     Ok(())
 }
 
-/// When SET sets.
+/// The existence condition of SET.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Always,
@@ -75,12 +75,12 @@ impl Condition {
     }
 }
 
-/// What SET replies with.
+/// The kind of reply that SET returns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reply {
     /// OK, or null when the condition did not hold.
     Done,
-    /// GET: the string that was there, set or not.
+    /// GET: the previous value, whether or not the key was set.
     OldValue,
 }
 
@@ -93,7 +93,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// The options from argument `first` on.
+    /// Parses the options, starting at argument `first`.
     fn parse(args: &Args<'a>, first: usize) -> Result<Options<'a>, Error> {
         let mut options =
             Options { condition: Condition::Always, comparison: None, reply: Reply::Done, lifetime: Lifetime::Unsaid };
@@ -104,8 +104,8 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Takes in the option at argument `i`: how many arguments it has, or `None` if it is unknown, incomplete or contradicts an
-    /// earlier one.
+    /// Parses the option at argument `i`. Returns the number of arguments it consumes, or `None` if it is unknown,
+    /// incomplete or conflicts with an earlier one.
     fn take(&mut self, args: &Args<'a>, i: usize) -> Option<usize> {
         if self.lifetime.take_time(args, i) {
             Some(2)
@@ -129,7 +129,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// Whether no option reads the old value.
+    /// Returns true if no option reads the old value.
     fn is_plain(&self) -> bool {
         self.reply == Reply::Done && self.comparison.is_none()
     }
@@ -147,7 +147,7 @@ fn set_with_options(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args, 3)?;
     let expiry = options.lifetime.expiry(ctx.keys.now_ms(), "set")?;
     let key = args.get(1);
-    // Before any reply is written, since it may fail.
+    // Evaluate the conditions before writing any reply, because they may fail.
     let sets = options.condition.holds(ctx, key)
         && options
             .comparison
@@ -157,7 +157,7 @@ fn set_with_options(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     if sets {
         store(ctx, args, 1, expiry);
-        // Where the client's own words would do, they do: a condition that held here holds on a replica.
+        // Otherwise the command is propagated verbatim: a condition that held here also holds on a replica.
         if !options.is_plain() || matches!(expiry, Expiry::AtMs(_)) {
             propagate(ctx, key, args.get(2), expiry);
         }
@@ -198,7 +198,7 @@ pub fn msetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Sets the key at argument `i` to the argument after it.
+/// Sets the key at argument `i` to the value at argument `i + 1`.
 #[inline]
 fn store(ctx: &mut Ctx<'_>, args: &Args<'_>, i: usize, expiry: Expiry) {
     let key = args.get(i);
@@ -210,7 +210,7 @@ fn store(ctx: &mut Ctx<'_>, args: &Args<'_>, i: usize, expiry: Expiry) {
     ctx.changed(1);
 }
 
-/// Propagates a SET that Redis 7.0 knows: without conditions, and with an absolute time.
+/// Propagates a SET that Redis 7.0 supports: without conditions, and with an absolute time.
 pub(super) fn propagate(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
     match expiry {
         Expiry::AtMs(at_ms) => ctx.propagate_with_number(&[b"SET", key, value, b"PXAT"], at_ms),

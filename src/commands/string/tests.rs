@@ -1,3 +1,5 @@
+//! Tests of the string commands.
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -6,7 +8,7 @@ use crate::resp::{ATTACH_MIN_BYTES, OwnedArgs};
 
 const SYNTAX: &str = "-ERR syntax error\r\n";
 
-/// Runs lines one after the other and compares the replies.
+/// Runs the commands in order and checks their replies.
 fn check(node: &mut Node, steps: &[(&str, &str)]) {
     for (line, expected) in steps {
         assert_eq!(node.ask(line), *expected, "{line}");
@@ -120,7 +122,7 @@ fn expiry_follows_the_clock() {
             ("pttl b", ":10001\r\n"),
         ],
     );
-    // In its last millisecond a key is still there.
+    // A key still exists during its last millisecond.
     node.now_ms += 10_000;
     check(&mut node, &[("pttl a", ":0\r\n"), ("get a", "$1\r\nv\r\n")]);
     node.now_ms += 1;
@@ -160,7 +162,7 @@ fn large_values_are_taken_over_and_shared() {
     }
 }
 
-/// What a client does not read counts by its length: it must not keep more than that in memory.
+/// An unread reply is accounted by its length, so it must not retain more memory than that.
 #[test]
 fn a_small_part_does_not_hold_on_to_the_whole() {
     let value = Bytes::from(vec![b'x'; 4 * ATTACH_MIN_BYTES]);
@@ -247,7 +249,7 @@ fn readers_count_hits_and_misses() {
 }
 
 proptest! {
-    /// APPEND, SETRANGE and GETRANGE against a vector of bytes.
+    /// Checks APPEND, SETRANGE and GETRANGE against a `Vec<u8>` model.
     #[test]
     fn parts_of_strings_behave_as_bytes(
         steps in proptest::collection::vec(

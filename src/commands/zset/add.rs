@@ -1,4 +1,4 @@
-//! ZADD and ZINCRBY, and GEOADD's part that is ZADD.
+//! ZADD and ZINCRBY, and the ZADD logic that GEOADD reuses.
 
 use super::event;
 use crate::commands::scratch::with_scratch;
@@ -10,10 +10,10 @@ use crate::types::zset::compact::{self, Limits, Update};
 use crate::types::zset::{Change, Zset};
 
 const NOT_A_NUMBER: Error = Error::text("ERR resulting score is not a number (NaN)");
-/// Integers of so many characters are doubles without rounding.
+/// Integers of up to this many characters convert to a double exactly.
 const EXACT_CHARS: usize = 15;
 
-/// What ZADD is told before the scores.
+/// The options of ZADD, which precede the scores.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
     /// NX
@@ -31,7 +31,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Takes in a word, if it is one of the conditions.
+    /// Accepts `word` if it is one of the options.
     fn take(&mut self, word: &[u8]) -> bool {
         let words: [(&[u8], &mut bool); 6] = [
             (b"nx", &mut self.if_absent),
@@ -62,7 +62,7 @@ impl Conditions {
         Ok(())
     }
 
-    /// What the score becomes; `None`: it is left alone.
+    /// Returns the member's new score, or `None` to leave it unchanged.
     #[inline]
     fn decide(&self, current: Option<f64>, given: f64) -> Result<Option<f64>, Error> {
         let Some(current) = current else { return Ok((!self.if_present).then_some(given)) };
@@ -78,12 +78,12 @@ impl Conditions {
     }
 }
 
-/// Scores, and where in the arguments their members are.
+/// The parsed scores, and the argument positions of their members.
 #[derive(Clone, Copy)]
 pub struct Pairs<'a> {
     pub args: Args<'a>,
     pub scores: &'a [f64],
-    /// The first member; the others follow at this distance.
+    /// Index of the first member. The others follow at intervals of `step`.
     pub first: usize,
     pub step: usize,
 }
@@ -95,12 +95,12 @@ impl<'a> Pairs<'a> {
     }
 }
 
-/// What became of all pairs.
+/// The combined result of all score-member pairs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     pub added: u64,
     pub updated: u64,
-    /// The last score that was asked for and not refused.
+    /// The last score that the conditions accepted.
     score: Option<f64>,
 }
 
@@ -168,7 +168,7 @@ fn finish(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Outco
     Ok(())
 }
 
-/// Sets scores in the sorted set at argument 1, with all that belongs to it but the reply.
+/// Sets scores in the sorted set at argument 1, emits the event and counts the changes. Does not write the reply.
 pub fn add(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Result<Tally, Error> {
     let key = pairs.args.get(1);
     let tally = with_scratch(|new| {
@@ -220,7 +220,7 @@ fn add_to_full<'a>(
     Ok(())
 }
 
-/// Writes the changed run to `new`, or returns the set that it has become.
+/// Writes the modified compact set to `new`, or returns the full set if it outgrew the compact encoding.
 fn add_to_compact(
     run: &[u8],
     new: &mut Vec<u8>,
@@ -230,7 +230,7 @@ fn add_to_compact(
     tally: &mut Tally,
 ) -> Result<Option<Zset>, Error> {
     let mut walk = pairs.iter();
-    // So many would not fit, even if some of them are there already.
+    // Too many pairs for the compact encoding. This ignores whether some members already exist.
     let mut full = (pairs.scores.len() > limits.entries).then(|| Zset::from_compact(run));
     let mut spare = Vec::new();
     while full.is_none() {

@@ -1,10 +1,10 @@
-//! The ends of ranges, as arguments. They are read as leniently as Redis reads them.
+//! Parsing of score and lexicographic range bounds, as lenient as in Redis.
 
 use crate::commands::Error;
 use crate::types::numbers::parse_f64_as_c;
 use crate::types::zset::{LexBound, ScoreBound};
 
-/// The ends of a range of scores: numbers, with a `(` before one that does not belong to the range.
+/// Parses the bounds of a score range. A `(` prefix makes a bound exclusive.
 pub fn scores(min: &[u8], max: &[u8]) -> Result<(ScoreBound, ScoreBound), Error> {
     const NOT_A_FLOAT: Error = Error::text("ERR min or max is not a float");
     let bound = |text: &[u8]| match text.strip_prefix(b"(") {
@@ -14,7 +14,7 @@ pub fn scores(min: &[u8], max: &[u8]) -> Result<(ScoreBound, ScoreBound), Error>
     bound(min).zip(bound(max)).ok_or(NOT_A_FLOAT)
 }
 
-/// The ends of a range of names: `-`, `+`, `[name` and `(name`.
+/// Parses the bounds of a lexicographic range: `-`, `+`, `[name` and `(name`.
 pub fn names<'a>(min: &'a [u8], max: &'a [u8]) -> Result<(LexBound<'a>, LexBound<'a>), Error> {
     const NOT_A_BOUND: Error = Error::text("ERR min or max not valid string range item");
     name(min).zip(name(max)).ok_or(NOT_A_BOUND)

@@ -1,4 +1,4 @@
-//! Elements outside of any set, on their way into a reply or a key.
+//! A temporary collection of members and scores, used to build a reply or a stored result.
 
 use hashbrown::HashTable;
 
@@ -8,7 +8,7 @@ use crate::types::dict::hash;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use crate::types::zset::{Zset, compact};
 
-/// A member, its bytes in [`Collected::names`], and its score.
+/// A member, as a range of [`MemberList::names`], and its score.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     start: usize,
@@ -16,10 +16,10 @@ struct Entry {
     score: f64,
 }
 
-/// Members and scores, each member once, in an order of the maker's.
+/// A list of distinct members and their scores, in the order chosen by the caller.
 #[derive(Debug, Default)]
 pub struct Collected {
-    /// The members' bytes one behind the other, of those too that were dropped.
+    /// The concatenated bytes of all members, including dropped ones.
     names: Vec<u8>,
     entries: Vec<Entry>,
 }
@@ -44,7 +44,7 @@ impl Collected {
         self.entries.iter().map(|entry| (self.name(entry), entry.score))
     }
 
-    /// Makes of each score what `change` does; drops those it makes `None` of.
+    /// Replaces each score with the result of `change`, and drops the members for which it returns `None`.
     pub fn retain(&mut self, mut change: impl FnMut(&[u8], f64) -> Option<f64>) {
         let names = &self.names;
         self.entries.retain_mut(|entry| {
@@ -54,24 +54,24 @@ impl Collected {
         });
     }
 
-    /// Brings them into the order of a sorted set.
+    /// Sorts the members by score, then by name.
     pub fn sort(&mut self) {
         let names = &self.names;
         let name = |entry: &Entry| &names[entry.start..entry.start + entry.len];
-        // Adding zero makes 0 of -0, which is the same place.
+        // Adding zero turns -0 into 0, so that both sort as equal.
         self.entries
             .sort_unstable_by(|a, b| (a.score + 0.0).total_cmp(&(b.score + 0.0)).then_with(|| name(a).cmp(name(b))));
     }
 }
 
-/// Where the members of a [`Collected`] are, by name.
+/// A hash index from member name to position in a [`MemberList`].
 #[derive(Default)]
 pub struct Index {
     places: HashTable<u32>,
 }
 
 impl Index {
-    /// Adds a member, or makes of its score what `aggregate` does.
+    /// Adds a member or, if it exists, combines the two scores with `aggregate`.
     pub fn merge(&mut self, all: &mut Collected, name: Item<'_>, score: f64, aggregate: impl FnOnce(f64, f64) -> f64) {
         let mut room = [0; MAX_INTEGER_TEXT];
         let text = name.text(&mut room);
@@ -88,8 +88,8 @@ impl Index {
     }
 }
 
-/// Stores them, which are in order, as a sorted set, and replies with their number. What was there goes, with its expiry. `changes`
-/// is what a result counts that is not empty.
+/// Stores the sorted `result` as a sorted set and replies with its size. Replaces any existing value and its expiry.
+/// `changes` is the change count for a non-empty result.
 pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &Collected, name: &'static str, changes: u64) {
     put(ctx, key, result, name, changes);
     ctx.out.int(result.len() as i64);

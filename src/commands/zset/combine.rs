@@ -1,7 +1,7 @@
 //! Unions, intersections and differences of sets and sorted sets.
 //!
-//! One key is looked at after the other: elements of the first are collected, those of the others change what was collected. So the order in
-//! which scores are added up is Redis's, the smallest set first, and with it every last bit of a sum.
+//! Keys are processed one at a time: the first supplies the elements, and each later key updates them. Scores are
+//! therefore added in Redis's order, smallest set first, so sums match Redis bit for bit.
 
 use std::ops::{ControlFlow, Range};
 
@@ -24,7 +24,7 @@ enum Operation {
     Diff,
 }
 
-/// What becomes of the result.
+/// How the result is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Reply,
@@ -32,7 +32,7 @@ enum Purpose {
     Count,
 }
 
-/// A command of this file.
+/// The description of one union, intersection or difference command.
 struct CombineCommand {
     name: &'static str,
     operation: Operation,
@@ -65,12 +65,12 @@ impl Aggregate {
     }
 }
 
-/// Infinities of both signs make 0 together, and so does 0 times infinity.
+/// Replaces NaN with 0. NaN results from adding opposite infinities, or from 0 times infinity.
 fn number_or_zero(value: f64) -> f64 {
     if value.is_nan() { 0.0 } else { value }
 }
 
-/// A set of either type, to read.
+/// A read-only view of a set or a sorted set.
 #[derive(Clone, Copy)]
 enum Members<'a> {
     Plain(SetRef<'a>),
@@ -88,7 +88,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// What [`Members::of`] has taken from the key before, for a command that reads several at a time.
+    /// Returns the members at a key that was already looked up, so that a command can borrow several keys at once.
     fn found(keys: &'a KeyView<'_>, key: &[u8]) -> Option<Members<'a>> {
         let sorted = keys.found::<Zset>(key).map(|held| match held {
             Held::Packed(run) => Members::Sorted(ZsetRef::Compact(run)),
@@ -109,7 +109,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Members of plain sets have a score of 1.
+    /// Returns the score of a member. Members of plain sets have a score of 1.
     fn score(self, name: &[u8]) -> Option<f64> {
         match self {
             Members::Plain(set) => set.contains(name).then_some(1.0),
@@ -124,11 +124,11 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Hands the names to `each` until that says that it was enough.
+    /// Passes each member name to `each` until it returns `Break`.
     fn names_until(self, mut each: impl FnMut(Item<'a>) -> ControlFlow<()>) {
         match self {
             Members::Plain(set) => {
-                // Whether by `each` or by the last member.
+                // It does not matter whether the iteration stopped early.
                 let (ControlFlow::Continue(()) | ControlFlow::Break(())) = set.iter().try_for_each(each);
             }
             Members::Sorted(set) => set.for_each_from(ScoreBound::Included(f64::NEG_INFINITY), |name, _| each(name)),
@@ -142,21 +142,21 @@ struct Source<'a> {
     key: &'a [u8],
     len: usize,
     weight: f64,
-    /// It is a set with members that expire.
+    /// Whether the key is a set with expiring members.
     has_expiries: bool,
 }
 
-/// What a command is asked for.
+/// The parsed arguments of a command.
 struct Request<'a> {
     sources: Vec<Source<'a>>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// Count no further.
+    /// The LIMIT of ZINTERCARD, at which counting stops.
     limit: usize,
 }
 
 impl<'a> Request<'a> {
-    /// The argument at `at` says how many keys follow.
+    /// Parses the arguments. Argument `at` is the number of keys.
     fn parse(ctx: &mut Ctx<'_>, args: &Args<'a>, at: usize, form: &CombineCommand) -> Result<Request<'a>, Error> {
         let count = int(args.get(at))?;
         if count < 1 {
@@ -174,7 +174,7 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    /// How many arguments the option at `at` takes.
+    /// Parses the option at `at`. Returns the number of arguments it consumes.
     fn take_option(&mut self, args: &Args<'a>, at: usize, form: &CombineCommand) -> Result<usize, Error> {
         const NOT_A_WEIGHT: Error = Error::text("ERR weight value is not a float");
         const NEGATIVE: Error = Error::text("ERR LIMIT can't be negative");
@@ -212,13 +212,13 @@ fn sources<'a>(ctx: &mut Ctx<'_>, args: &Args<'a>, keys: Range<usize>) -> Result
     Ok(sources)
 }
 
-/// What is at a key, without counting a look-up once more.
+/// Returns the members at `key` without counting another lookup.
 fn members<'k>(ctx: &'k mut Ctx<'_>, key: &[u8]) -> Result<Option<Members<'k>>, Error> {
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.value(key).map(|value| Members::of(value, now_ms)).transpose()
 }
 
-/// The elements of the result, in the order of a sorted set.
+/// Computes the result, in sorted set order.
 fn combine(ctx: &mut Ctx<'_>, mut request: Request<'_>, operation: Operation) -> Result<Collected, Error> {
     if operation != Operation::Diff {
         request.sources.sort_by_key(|source| source.len);
@@ -236,7 +236,7 @@ fn weighted(source: &Source<'_>, score: f64) -> f64 {
     number_or_zero(source.weight * score)
 }
 
-/// The elements of one source.
+/// Returns the elements of one source, with its weight applied.
 fn collect(ctx: &mut Ctx<'_>, source: &Source<'_>) -> Result<Collected, Error> {
     let mut all = Collected::default();
     if let Some(members) = members(ctx, source.key)? {
@@ -278,8 +278,8 @@ fn inter(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<Collected, Error> {
     Ok(all)
 }
 
-/// How many elements an intersection has, counted no further than to the limit. Nothing is collected: whoever asks whether two large sets have
-/// anything in common is answered by the first element that they have.
+/// Counts the intersection up to the limit, without collecting it. With LIMIT 1, even large sets are only scanned up to
+/// their first common member.
 fn count_common(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
     if request.sources.iter().any(|source| source.len == 0) {
         return 0;
@@ -333,7 +333,8 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
     Ok(())
 }
 
-/// Propagates the result instead of the command, which on a replica would see the expired members that are not removed yet.
+/// Propagates the result instead of the command. On a replica, the command would see expired members that are not yet
+/// removed.
 fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &Collected) {
     let words = result.iter().flat_map(|(name, score)| [DoubleText::of(score).as_bytes().to_vec(), name.to_vec()]);
     ctx.propagate_as(&[b"DEL", key]);

@@ -1,16 +1,17 @@
 //! The sorted set commands.
 //!
-//! A small sorted set is a run of bytes in its entry, a large one a [`Zset`]; handlers read both through [`ZsetRef`]. A run is changed by writing
-//! the new one to a scratch buffer and putting that in its place. ZADD, ZSCORE, ZRANK and ZRANGE allocate nothing beyond the data.
+//! A small sorted set is packed into its keyspace entry; a large one is a [`Zset`]. Handlers read both through
+//! [`ZsetRef`]. A packed set is modified by writing the new version to a scratch buffer and storing that. ZADD, ZSCORE,
+//! ZRANK and ZRANGE allocate nothing beyond the data.
 //!
-//! - here: what asks for one element or a number, and what the other files share
+//! - this file: shared helpers, and the commands that return a score, rank or count
 //! - `add`: ZADD and ZINCRBY
-//! - `remove`: ZREM and its relatives
-//! - `pop`: the commands that take elements out and return them, the waiting ones included
-//! - `range`: ZRANGE and its relatives, ZRANGESTORE
-//! - `bounds`: the ends of ranges, as arguments
+//! - `remove`: ZREM and range removal
+//! - `pop`: the commands that remove and return elements, including the blocking ones
+//! - `range`: ZRANGE and its variants, ZRANGESTORE
+//! - `bounds`: parsing of range bounds
 //! - `combine`: unions, intersections, differences
-//! - `collect`: elements outside of any set, and how they become one
+//! - `collect`: temporary member lists, and storing them as a sorted set
 //! - `walk`: ZRANDMEMBER and ZSCAN
 
 mod add;
@@ -37,7 +38,7 @@ use crate::resp::{Args, Proto, Writer};
 use crate::types::packed::Item;
 use crate::types::zset::{Direction, Zset, ZsetRef};
 
-/// The sorted set at a key, for a command that only reads.
+/// Looks up the sorted set at `key` for reading.
 #[inline]
 pub(super) fn lookup<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<ZsetRef<'k>>, WrongType> {
     Ok(keys.collection::<Zset>(key)?.map(|held| match held {
@@ -55,7 +56,7 @@ pub(super) fn write_name(out: &mut Writer<'_>, name: Item<'_>) {
     }
 }
 
-/// How members and scores of a reply go together.
+/// The layout of members and scores in a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     Names,
@@ -66,7 +67,7 @@ enum Shape {
 }
 
 impl Shape {
-    /// What WITHSCORES makes of a reply.
+    /// Returns the layout for a reply with or without WITHSCORES.
     fn with_scores(asked: bool, proto: Proto) -> Shape {
         match (asked, proto) {
             (false, _) => Shape::Names,
@@ -75,7 +76,7 @@ impl Shape {
         }
     }
 
-    /// Begins the reply of so many elements.
+    /// Writes the array header for `len` elements.
     fn begin(self, out: &mut Writer<'_>, len: usize) {
         out.array(if self == Shape::Flat { 2 * len } else { len });
     }
@@ -92,7 +93,7 @@ impl Shape {
     }
 }
 
-/// A keyspace event of a sorted set.
+/// Emits a keyspace event of the sorted set class.
 pub(super) fn event(ctx: &mut Ctx<'_>, key: &[u8], name: &'static str) {
     ctx.keys.event(key, EventClass::SortedSet, name);
 }

@@ -1,6 +1,6 @@
-//! ZPOPMIN, ZPOPMAX and ZMPOP, and the forms of them that wait.
+//! ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 //!
-//! Replicas are told of what was taken, from which key: ZPOPMIN or ZPOPMAX, with a count where one was asked for.
+//! They are propagated as a ZPOPMIN or ZPOPMAX on the key that was popped, with a count if one was requested.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use crate::keyspace::Kind;
 use crate::resp::Args;
 use crate::types::zset::Direction;
 
-/// Which end elements are taken from.
+/// The end to pop elements from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Min,
@@ -35,7 +35,7 @@ impl End {
         }
     }
 
-    /// What replicas execute.
+    /// Returns the name of the command to propagate.
     fn command(self) -> &'static [u8] {
         match self {
             End::Min => b"ZPOPMIN",
@@ -50,7 +50,7 @@ impl End {
         }
     }
 
-    /// The ranks of the first `count` of `len` elements from this end.
+    /// Returns the ranks of the first `count` of `len` elements from this end.
     fn ranks(self, count: usize, len: usize) -> Range<usize> {
         match self {
             End::Min => 0..count.min(len),
@@ -59,18 +59,19 @@ impl End {
     }
 }
 
-/// How what was taken is replied.
+/// The reply format for popped elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PopReply {
     /// Members and scores.
     Plain(Shape),
-    /// In one array with the key before them.
+    /// One flat array: the key, then members and scores.
     KeyFirst,
     /// The key, and an array of members with their scores.
     KeyAndArray,
 }
 
-/// Takes elements out of a sorted set and replies with them: how many. `None` without a reply if the key is not there.
+/// Pops elements from a sorted set and replies with them. Returns their number, or `None` without a reply if the key is
+/// missing.
 fn take(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize, form: PopReply) -> Result<Option<usize>, Error> {
     remove_ranks(ctx, key, end.event(), |set, out| {
         let ranks = end.ranks(count, set.len());
@@ -96,7 +97,7 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize, form: PopReply) -
     })
 }
 
-/// A count of elements; errors of any kind have the same text.
+/// Parses an element count of at least `least`. Every failure has the same error text.
 fn count(arg: &[u8], least: i64, error: &'static str) -> Result<usize, Error> {
     let count = int(arg).ok().filter(|count| *count >= least);
     count.and_then(|count| usize::try_from(count).ok()).ok_or(Error::text(error))
@@ -129,32 +130,32 @@ fn pop(ctx: &mut Ctx<'_>, args: &Args<'_>, end: End) -> Outcome {
     Ok(())
 }
 
-/// What ZMPOP and BZMPOP are asked for.
+/// The parsed arguments of ZMPOP and BZMPOP.
 struct Request {
-    /// The arguments that are keys.
+    /// Indices of the key arguments.
     keys: Range<usize>,
     end: End,
     count: usize,
 }
 
 impl Request {
-    /// `numkeys` is the argument that says how many keys there are.
+    /// Parses the arguments. `numkeys` is the index of the key count.
     fn parse(args: &Args<'_>, numkeys: usize) -> Result<Request, Error> {
         let keys = count(args.get(numkeys), 1, "ERR numkeys should be greater than 0")?;
         let first = numkeys + 1;
-        let behind = first.saturating_add(keys);
-        let end = args.opt(behind).and_then(End::parse).ok_or(Error::Syntax)?;
+        let keys_end = first.saturating_add(keys);
+        let end = args.opt(keys_end).and_then(End::parse).ok_or(Error::Syntax)?;
         let mut asked = None;
-        let mut at = behind + 1;
+        let mut at = keys_end + 1;
         while at < args.len() {
             let amount = args.opt(at + 1).filter(|_| asked.is_none() && args.is(at, "count")).ok_or(Error::Syntax)?;
             asked = Some(count(amount, 1, "ERR count should be greater than 0")?);
             at += 2;
         }
-        Ok(Request { keys: first..behind, end, count: asked.unwrap_or(1) })
+        Ok(Request { keys: first..keys_end, end, count: asked.unwrap_or(1) })
     }
 
-    /// Takes elements from one key. Whether it was there.
+    /// Pops elements from one key. Returns whether the key existed.
     fn take(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
         let Some(taken) = take(ctx, key, self.end, self.count, PopReply::KeyAndArray)? else { return Ok(false) };
         ctx.propagate_with_number(&[self.end.command(), key], taken as u64);

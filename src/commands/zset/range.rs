@@ -9,7 +9,7 @@ use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
 use crate::types::zset::{Direction, LexBound, ScoreBound, ZsetRef};
 
-/// What a range is made of.
+/// The kind of range: by rank, score or name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum By {
     Rank,
@@ -17,7 +17,7 @@ enum By {
     Lex,
 }
 
-/// The ends of a range.
+/// The bounds of a range.
 #[derive(Clone, Copy, Debug)]
 enum Span<'a> {
     Ranks(i64, i64),
@@ -25,7 +25,7 @@ enum Span<'a> {
     Names(LexBound<'a>, LexBound<'a>),
 }
 
-/// What a command is asked for.
+/// The parsed arguments of a range command.
 struct Query<'a> {
     span: Span<'a>,
     direction: Direction,
@@ -35,7 +35,8 @@ struct Query<'a> {
     with_scores: bool,
 }
 
-/// What a command lets its options say; what is `Some` its name has said.
+/// The options that a range command accepts. A `Some` value is fixed by the command's name and cannot be given as an
+/// option.
 #[derive(Clone, Copy)]
 struct RangeSyntax {
     by: Option<By>,
@@ -44,7 +45,7 @@ struct RangeSyntax {
 }
 
 impl<'a> Query<'a> {
-    /// `key` is the argument that names the sorted set.
+    /// Parses the arguments. `key` is the index of the sorted set's key.
     fn parse(args: &Args<'a>, key: usize, form: RangeSyntax) -> Result<Query<'a>, Error> {
         let RangeSyntax { mut by, mut direction, stores } = form;
         let (mut offset, mut limit, mut with_scores) = (0, -1, false);
@@ -79,7 +80,7 @@ impl<'a> Query<'a> {
         Ok(Query { span, direction, offset, limit, with_scores })
     }
 
-    /// The ranks asked for, counted from the lowest.
+    /// Returns the requested ranks, counted from the lowest score.
     fn ranks(&self, set: ZsetRef<'_>) -> Range<usize> {
         let found = match self.span {
             Span::Ranks(start, stop) => {
@@ -104,7 +105,7 @@ impl<'a> Query<'a> {
 }
 
 impl<'a> Span<'a> {
-    /// Ranges of scores and names that are read backwards begin with their higher end.
+    /// Parses the bounds. Descending score and name ranges give the upper bound first.
     fn parse(by: By, direction: Direction, first: &'a [u8], second: &'a [u8]) -> Result<Span<'a>, Error> {
         let (min, max) = match direction {
             Direction::Ascending => (first, second),
@@ -124,7 +125,7 @@ impl<'a> Span<'a> {
     }
 }
 
-/// The places `start..=stop` among `len`; those below zero count from the end.
+/// Converts `start..=stop` to a range of ranks among `len` elements. Negative indices count from the end.
 pub fn ranks_between(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_end = |index: i64| if index < 0 { len.saturating_add(index) } else { index };

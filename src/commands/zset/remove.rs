@@ -35,7 +35,8 @@ pub fn zrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Writes what is left to `new`, if anything was removed.
+/// Removes `members` from a compact set and returns how many were removed. If any were, writes the remaining set to
+/// `new`.
 fn remove_from_compact<'a>(run: &[u8], new: &mut Vec<u8>, members: impl Iterator<Item = &'a [u8]>) -> usize {
     let mut spare = Vec::new();
     let mut removed = 0;
@@ -53,16 +54,16 @@ fn remove_from_compact<'a>(run: &[u8], new: &mut Vec<u8>, members: impl Iterator
     removed
 }
 
-/// What is left of a set, and what the keyspace knows of it.
+/// The state of a sorted set after a removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Left {
     Nothing,
-    /// Changed in place: the keyspace does not know yet.
+    /// The set was modified in place, and the keyspace has not been notified yet.
     Changed,
     Stored,
 }
 
-/// Tells everybody of a removal: the key goes with the last element. Returns how many were removed.
+/// Finishes a removal: emits the events, counts the changes and deletes the key if the set is empty. Returns `removed`.
 pub fn told(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, name: &'static str, left: Left) -> usize {
     if removed == 0 {
         return 0;
@@ -82,7 +83,8 @@ pub fn told(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, name: &'static str, l
     removed
 }
 
-/// Removes the elements whose ranks `find` returns, which may reply with them. Returns how many they were; `None` if the key is not there.
+/// Removes the elements whose ranks `find` returns; `find` may also write them to the reply. Returns their number, or
+/// `None` if the key is missing.
 pub fn remove_ranks(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -96,7 +98,7 @@ pub fn remove_ranks(
                 let ranks = find(ZsetRef::Full(set), &mut ctx.out);
                 let removed = ranks.len();
                 if removed == set.len() {
-                    // All of it goes with its key, which may take its time.
+                    // Delete the whole key instead, which allows the set to be freed lazily.
                     (removed, Left::Nothing)
                 } else {
                     (set.remove_range(ranks, |_, _| {}), Left::Changed)

@@ -1,16 +1,18 @@
+//! Tests of the sorted set commands.
+
 use crate::commands::testing::Node;
 use crate::keyspace::Policy;
 use crate::resp::Proto;
 use crate::types::set::{Draft, Set};
 
-/// Runs lines one after the other and compares the replies.
+/// Runs the commands in order and checks their replies.
 fn check(node: &mut Node, steps: &[(&str, &str)]) {
     for (line, expected) in steps {
         assert_eq!(node.ask(line), *expected, "{line}");
     }
 }
 
-/// A plain set, as SADD makes it.
+/// Stores a plain set, as SADD would.
 fn add_set(node: &mut Node, key: &str, members: &[&str]) {
     let mut set = Draft::integers();
     members.iter().for_each(|member| assert!(set.add(member.as_bytes(), &node.encodings.set)));
@@ -74,7 +76,7 @@ fn small_sets_become_large_ones() {
     assert_eq!(encoding(&mut node, "long"), small);
     node.run("zincrby long 1 longer");
     assert_eq!(encoding(&mut node, "long"), large);
-    // So many pairs would not fit, even if they are one.
+    // The number of pairs alone selects the large encoding, even if they all name one member.
     node.run("zadd pairs 1 a 1 a 1 a 1 a 1 a");
     assert_eq!((node.ask("zcard pairs"), encoding(&mut node, "pairs")), (":1\r\n".into(), large.into()));
     node.run("zadd more 1 a");
@@ -192,7 +194,7 @@ fn plain_sets_among_the_sources() {
     );
 }
 
-/// If all members of a set were looked at each time, this would take an hour.
+/// This would take an hour if each call scanned all members of a set.
 #[test]
 fn a_count_ends_at_the_limit() {
     let mut node = Node::new();

@@ -73,7 +73,7 @@ fn several(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Replies with that many elements, each of which may come again.
+/// Writes `wanted` random elements, which may repeat.
 fn repeated(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: Shape, dice: Dice) {
     let draw = |out: &mut Writer<'_>, dice: &mut Dice| {
         if let Some((name, score)) = pick(set, dice) {
@@ -88,14 +88,14 @@ fn repeated(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: Shape,
     });
 }
 
-/// Replies with that many different elements, or all.
+/// Writes up to `wanted` distinct random elements.
 fn distinct(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: Shape, dice: &mut Dice) {
     let len = set.len();
     shape.begin(out, wanted.min(len));
     if wanted >= len {
         return set.for_each(0..len, Direction::Ascending, |name, score| shape.write(out, name, score));
     }
-    // Floyd's way to choose: each step adds one rank, and every choice has the same chance.
+    // Floyd's sampling algorithm: each step adds one rank, and all subsets are equally likely.
     let mut chosen = HashSet::with_capacity(wanted);
     for last in len - wanted..len {
         let rank = dice.below(last + 1);
@@ -124,14 +124,14 @@ pub fn zscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 if options.wants(name) {
                     found.push(name);
                     if !options.names_only {
-                        // In Redis a small set keeps no sign of a zero.
+                        // In Redis, a small set drops the sign of zero.
                         found.push(DoubleText::of(entry.score + 0.0).as_bytes());
                     }
                 }
             }
             0
         }
-        // As in Redis, a large set has scores of 17 digits.
+        // As in Redis, a large set prints scores with 17 digits.
         ZsetRef::Full(full) => full.scan(cursor, options.count, |name, score| {
             if options.wants(name) {
                 found.push(name);
