@@ -1,9 +1,9 @@
-//! Where instances are: as the operator or a node has named them, and as they are told to others.
+//! Instance addresses and the host name cache: how configured or reported hosts are compared and announced.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// A name or an IP address, and a port. Port 0: it is not known where.
+/// A host name or IP address, and a port. Port 0 means that the address is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     pub host: String,
@@ -12,10 +12,11 @@ pub struct Address {
 
 /// The longest name that can be resolved.
 const MAX_HOST: usize = 255;
-/// Names that are remembered beyond those of the links. Nodes and other Sentinels can tell of any number.
+/// Maximum number of cached names that no link uses. Nodes and other Sentinels can report any number of names.
 const MAX_SPARE_NAMES: usize = 1024;
 
-/// Whether this can be an address or a name by its letters. Nodes and other Sentinels tell of hosts, which then get into the configuration file.
+/// Returns whether `text` is syntactically an IP address or host name. Hosts reported by nodes and other Sentinels are
+/// written to the configuration file, so they must be validated.
 pub fn is_host(text: &str) -> bool {
     (1..=MAX_HOST).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:%".contains(&byte))
@@ -27,15 +28,15 @@ impl Address {
     }
 }
 
-/// What host names mean. One that no longer resolves keeps the address that it had, so that a failover goes on without the name service.
+/// Cache of resolved host names. A name that stops resolving keeps its last address, so failovers work without DNS.
 #[derive(Debug, Default)]
 pub struct Names {
     known: BTreeMap<String, IpAddr>,
     /// An address has changed since [`Names::take_changed`] was called.
     changed: bool,
-    /// `resolve-hostnames`: names may be given in place of addresses.
+    /// `resolve-hostnames`: host names are accepted as well as IP addresses.
     pub resolve: bool,
-    /// `announce-hostnames`: others are told names, where there is one.
+    /// `announce-hostnames`: announce the host name, if there is one, instead of the IP address.
     pub announce: bool,
 }
 
@@ -46,7 +47,8 @@ impl Names {
         }
     }
 
-    /// Whether a name has got a new address since the last call. The saved state holds these addresses.
+    /// Returns whether any name has resolved to a new address since the last call. The saved state holds these
+    /// addresses.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
@@ -55,14 +57,14 @@ impl Names {
         self.known.remove(&name.to_ascii_lowercase());
     }
 
-    /// Forgets all names but these, if there are too many.
+    /// Evicts all names except `used` if the cache is over its limit.
     pub fn trim<'a>(&mut self, used: impl ExactSizeIterator<Item = &'a str>) {
         if self.known.len() > used.len() + MAX_SPARE_NAMES {
             self.known = used.filter_map(|name| self.known.remove_entry(&name.to_ascii_lowercase())).collect();
         }
     }
 
-    /// Whether it is a name whose address should be asked for.
+    /// Returns whether `host` is a name that still needs to be resolved.
     pub fn is_unknown(&self, host: &str) -> bool {
         self.resolve && !host.is_empty() && self.ip(host).is_none()
     }
@@ -71,12 +73,12 @@ impl Names {
         host.parse().ok().or_else(|| self.known.get(&host.to_ascii_lowercase()).copied())
     }
 
-    /// Whether a host may be given: without `resolve-hostnames`, only addresses.
+    /// Returns whether `host` is acceptable. Without `resolve-hostnames`, only IP addresses are.
     pub fn may_be(&self, host: &str) -> bool {
         is_host(host) && (self.resolve || host.parse::<IpAddr>().is_ok())
     }
 
-    /// Whether two hosts are the same machine, as far as is known.
+    /// Returns whether two hosts are known to be the same machine.
     pub fn same_host(&self, one: &str, other: &str) -> bool {
         one.eq_ignore_ascii_case(other) || self.ip(one).is_some_and(|ip| self.ip(other) == Some(ip))
     }
@@ -85,13 +87,13 @@ impl Names {
         one.port == other.port && self.same_host(&one.host, &other.host)
     }
 
-    /// Whether these are two different names for one address and port.
+    /// Returns whether two different host names resolve to the same address and port.
     pub fn collide(&self, one: &Address, other: &Address) -> bool {
         let is_name = |address: &Address| address.host.parse::<IpAddr>().is_err();
         is_name(one) && is_name(other) && !one.host.eq_ignore_ascii_case(&other.host) && self.same(one, other)
     }
 
-    /// The host as others are told of it.
+    /// Returns the host in the form that is announced to clients and peers.
     pub fn shown(&self, address: &Address) -> String {
         match self.ip(&address.host).filter(|_| !self.announce) {
             Some(ip) => ip.to_string(),
@@ -99,7 +101,7 @@ impl Names {
         }
     }
 
-    /// The name that a replica at this address goes by.
+    /// Returns the `host:port` name that identifies a replica at this address.
     pub fn place(&self, address: &Address) -> String {
         let host = self.shown(address);
         if host.contains(':') { format!("[{host}]:{}", address.port) } else { format!("{host}:{}", address.port) }

@@ -1,4 +1,4 @@
-//! The SENTINEL command, and what INFO and ROLE say of a Sentinel.
+//! The SENTINEL command, and a Sentinel's replies to INFO and ROLE.
 
 use std::fmt::Write as _;
 
@@ -19,13 +19,13 @@ use crate::types::numbers::parse_i64;
 const NO_SUCH_PRIMARY: Error = Error::text("ERR No such master with that name");
 const NOT_AN_INTEGER: Error = Error::NotInteger;
 
-/// What the reply of a command is, which [`Sentinel::answer`] completes when the configuration file is written.
+/// The state of a command's reply. [`Sentinel::finish_reply`] completes it after the state has been saved.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Answered {
     Written,
-    /// OK, if that could be saved.
+    /// Reply OK if the save succeeded.
     WhenSaved,
-    /// Whether the primary is down, and if a vote was asked for, that of this group.
+    /// Reply with whether the primary is down. If a vote was requested, `vote` names the group whose vote is included.
     Opinion {
         is_down: bool,
         vote: Option<String>,
@@ -37,19 +37,19 @@ fn word(args: &Args<'_>, i: usize) -> String {
 }
 
 impl Sentinel {
-    /// Executes a command of a client, which has the right number of arguments. Its reply is to be completed by [`Sentinel::answer`].
+    /// Executes a client command whose arity has been checked. [`Sentinel::finish_reply`] must then complete the reply.
     pub fn command(&mut self, args: &Args<'_>, now_ms: u64, out: &mut Writer<'_>) -> Result<Answered, Error> {
         self.set_time(now_ms);
         let before = self.actions.len();
         let result = self.execute(args, out);
-        // Mostly other Sentinels say once more what they have said before.
+        // Most commands are repeated messages from other Sentinels, which change nothing.
         if self.unsaved || self.actions.len() > before {
             self.tend();
         }
         result
     }
 
-    /// Completes the reply, now that the directives are on disk, or could not be written.
+    /// Completes the reply after the attempt to save the state, whose outcome is `is_saved`.
     pub fn answer(&self, answered: Answered, is_saved: bool, out: &mut Writer<'_>) -> Result<(), Error> {
         match answered {
             Answered::Written => {}
@@ -185,7 +185,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Forgets the replicas and Sentinels of all groups whose names match; how many there are.
+    /// Forgets the replicas and Sentinels of all groups whose names match. Returns the number of matching groups.
     fn reset(&mut self, pattern: &[u8]) -> usize {
         let matching =
             self.groups.keys().filter(|name| glob::matches(pattern, &byte_text::decode(name), Case::Sensitive));
@@ -193,7 +193,7 @@ impl Sentinel {
         for name in &names {
             self.with_group(name, |sentinel, group| {
                 if group.failover.has_promoted() {
-                    // Everybody else knows the new primary already.
+                    // The other Sentinels already know the new primary.
                     let promoted = group.current().address.clone();
                     sentinel.switch_primary(group, &promoted);
                 } else {
@@ -275,7 +275,7 @@ impl Sentinel {
         Ok(Answered::Opinion { is_down, vote })
     }
 
-    /// PUBLISH: of other Sentinels, which tell each other as they tell nodes.
+    /// Handles PUBLISH, which Sentinels use to send hello messages to each other as well as to nodes.
     fn take_hello(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<Answered, Error> {
         if args.get(1) != CHANNEL.as_bytes() {
             return Err(Error::text("ERR Only HELLO messages are accepted by Sentinel instances."));
@@ -298,7 +298,7 @@ impl Sentinel {
         }
     }
 
-    /// Everything that is known of an instance, in Redis's order: clients read some of it by its place.
+    /// Returns the fields that describe an instance. They are in Redis's order, because clients read some by position.
     fn fields(&self, group: &Group, instance: &Instance) -> Vec<(&'static str, String)> {
         let now_ms = self.clock.now_ms;
         let since = |at_ms: u64| now_ms.saturating_sub(at_ms).to_string();
@@ -417,7 +417,7 @@ impl Sentinel {
         self.groups.keys().for_each(|name| out.bulk(&byte_text::decode(name)));
     }
 
-    /// The section of INFO.
+    /// Returns the `# Sentinel` section of INFO.
     pub fn info(&self) -> String {
         let mut text = "# Sentinel\r\n".to_owned();
         let tilt_s = self.tilt_since.map_or(-1, |since| (self.clock.now_ms.saturating_sub(since) / 1000) as i64);

@@ -1,6 +1,8 @@
-//! The lines of a configuration file that begin with `sentinel`: read at the start, and written again whenever what they hold has changed.
+//! Parses and writes the `sentinel ...` directives of a configuration file. They are read at start-up and rewritten
+//! whenever the state changes.
 //!
-//! Files that redis-sentinel and valkey-sentinel have written load as they are, and they load ours, but for `refused-after-milliseconds`.
+//! Files written by redis-sentinel and valkey-sentinel load unchanged. Both also load Basalt's files, except for
+//! `refused-after-milliseconds`.
 
 use super::address::Address;
 use super::group::{Group, Settings};
@@ -13,7 +15,7 @@ use crate::types::byte_text;
 use crate::types::quote::{quote, quote_if_needed};
 
 const ID_LENGTH: usize = 40;
-/// The longest name or value that is taken: all of them have to fit in the configuration file.
+/// Maximum length of a name or value. All of them have to fit in the configuration file.
 pub(super) const MAX_WORD: usize = 1024;
 const NO_SUCH_GROUP: &str = "No such master with specified name.";
 const NOT_A_TIME: &str = "negative or zero time parameter.";
@@ -23,7 +25,8 @@ pub(super) fn is_of_group(name: &str) -> bool {
     turn(name) > 0
 }
 
-/// Lines that others depend on come first, whatever their order in the file: 0, then `monitor`, then what is said of a group.
+/// Returns the pass in which a directive is loaded, whatever its position in the file: 0 for global settings, 1 for
+/// `monitor`, 2 for group settings. Later passes depend on earlier ones.
 fn turn(name: &str) -> u8 {
     const GLOBAL: [&str; 10] = [
         "announce-ip",
@@ -66,18 +69,18 @@ fn time(value: &str) -> Result<u64, String> {
     value.parse().ok().filter(|ms| (1..=MAX_PERIOD_MS).contains(ms)).ok_or_else(|| NOT_A_TIME.to_owned())
 }
 
-/// One that cannot be read is not taken for 0: a vote would be forgotten.
+/// Parses an epoch. An invalid one is an error, because reading it as 0 would forget a vote.
 fn epoch(value: &str) -> Result<u64, &'static str> {
     parse_epoch(value).ok_or("Invalid epoch.")
 }
 
 impl Sentinel {
-    /// Takes over directives, each without the word `sentinel`. The error is that of the line with the number given.
+    /// Loads directives, each without the leading word `sentinel`. An error comes with the index of the offending line.
     pub fn load(&mut self, lines: &[Vec<String>]) -> Result<(), (usize, String)> {
-        for now in 0..=2 {
+        for pass in 0..=2 {
             for (index, words) in lines.iter().enumerate() {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                if words.first().is_some_and(|name| turn(name) == now) {
+                if words.first().is_some_and(|name| turn(name) == pass) {
                     self.load_line(&words).map_err(|error| (index, error))?;
                 }
             }
@@ -103,7 +106,7 @@ impl Sentinel {
                 Ok(())
             }
             ("myid", [_]) => Err("Malformed Sentinel id in myid option.".to_owned()),
-            // It is where these lines go, and was looked at before.
+            // The store has already handled this directive.
             ("state-file", [_]) => Ok(()),
             ("deny-scripts-reconfig", [value]) => {
                 let wrong = "Please specify yes or no for the deny-scripts-reconfig options.";
@@ -118,7 +121,7 @@ impl Sentinel {
         }
     }
 
-    /// What concerns all groups, and can be changed by `SENTINEL CONFIG SET`.
+    /// Applies a global setting, which `SENTINEL CONFIG SET` can also change.
     pub(super) fn load_global(&mut self, name: &str, value: &str) -> Result<(), String> {
         let flag = || yes_or_no(value).ok_or_else(|| format!("Please specify yes or no for the {name} option."));
         match name {
@@ -149,12 +152,12 @@ impl Sentinel {
             }
             ("known-slave" | "known-replica", [host, port]) => {
                 let address = Address::new(host, port.parse().map_err(|_| "Invalid port number.")?);
-                // Names that did not resolve may have become the same address in the file.
+                // Names that were unresolved at first may have been saved as the same address.
                 if !group.replicas.contains_key(&self.names.place(&address)) {
                     self.add_replica(group, address);
                 }
             }
-            // The old form without an ID is of no use.
+            // The old form has no ID and is ignored.
             ("known-sentinel", [_, _]) => {}
             ("known-sentinel", [host, port, id]) => {
                 if group.sentinels.contains_key(*id) {
@@ -175,7 +178,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Watches another group. The error is that of the directive.
+    /// Starts monitoring a group. Errors have the texts of the `monitor` directive.
     pub(super) fn monitor(&mut self, name: &str, address: Address, quorum: u32) -> Result<(), &'static str> {
         if self.groups.contains_key(name) {
             return Err("Duplicate master name.");
@@ -221,7 +224,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Everything that is to survive, as lines of a configuration file, in the order in which redis-sentinel writes them.
+    /// Returns the persistent state as configuration lines, in the order in which redis-sentinel writes them.
     pub fn directives(&mut self) -> Vec<String> {
         let defaults = Periods::default();
         let Identity { id, announce_ip, announce_port, sentinel_user, sentinel_pass, .. } = &self.identity;
@@ -229,7 +232,8 @@ impl Sentinel {
         if !self.deny_scripts_reconfig {
             lines.push("deny-scripts-reconfig no".to_owned());
         }
-        // Also after it was switched off, while a primary is saved by its name: the file would not load.
+        // Keep the option while any primary is saved by name, even if it was switched off. Otherwise the file would not
+        // load.
         let is_named = |group: &Group| !self.names.may_be(&group.current().address.host);
         if self.names.resolve || self.groups.values().any(|group| is_named(group)) {
             lines.push("resolve-hostnames yes".to_owned());
@@ -276,7 +280,7 @@ impl Sentinel {
         say("config-epoch", Some(group.config_epoch.to_string()));
         say("leader-epoch", Some(group.vote_epoch.to_string()));
         for replica in group.replicas.values() {
-            // While the promoted one stands for the primary, the old one stands for it.
+            // While the promoted replica is saved as the primary, the old primary is saved in its place as a replica.
             let is_current = self.names.same(&replica.address, current);
             let address = if is_current { &group.primary.address } else { &replica.address };
             say("known-replica", Some(format!("{} {}", host(address), address.port)));
@@ -292,7 +296,7 @@ impl Sentinel {
     }
 }
 
-/// Changes what is said of a group, by the name that directives and `SENTINEL SET` have in common.
+/// Changes a group setting. Directives and `SENTINEL SET` use the same names.
 pub(super) fn change(settings: &mut Settings, name: &str, value: &str) -> Result<(), String> {
     let executable = |what: &str| match value {
         "" => Ok(None),
@@ -306,7 +310,7 @@ pub(super) fn change(settings: &mut Settings, name: &str, value: &str) -> Result
         }
         "failover-timeout" => settings.failover_timeout_ms = time(value)?,
         "parallel-syncs" => {
-            // With none at once, no failover would end.
+            // With 0, no failover could finish.
             let syncs = value.parse().ok().filter(|syncs| *syncs > 0);
             settings.parallel_syncs = syncs.ok_or("parallel-syncs takes a number from 1 on.")?;
         }

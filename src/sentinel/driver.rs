@@ -1,8 +1,8 @@
-//! What stands between the machine and its executor: connections, the core that has the clients, the file, scripts, the clock.
+//! Runs the Sentinel state machine on its executor: sockets, client commands, the state file, scripts and the clock.
 //!
 //! Invariants
-//! - what the machine wants to survive is on disk before anything leaves that follows from it
-//! - each connection of the machine has one socket here, and no event of an earlier one reaches it
+//! - A state change is saved to disk before any message that depends on it is sent.
+//! - Each of the state machine's connections has one socket, and receives no events from an earlier socket.
 
 use std::collections::HashMap;
 use std::os::unix::process::ExitStatusExt;
@@ -33,16 +33,16 @@ const SIGNALS: u32 = 0;
 const LINKS: u32 = 1;
 const NAMES: u32 = 2;
 
-/// Bytes for an instance that takes nothing. Beyond, the link is closed.
+/// Maximum unsent bytes for an instance that is not reading. Beyond this, the link is closed.
 const UNSENT_BYTES: usize = 256 * 1024;
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// Deadlines so near to each other are one.
+/// Timer granularity: deadlines are rounded up to a multiple of this, so that close ones fire together.
 const TOGETHER_MS: u64 = 5;
-/// How often scripts that run are looked after.
+/// Interval at which running scripts are polled.
 const SCRIPT_LOOK_MS: u64 = 100;
-/// The code of a script that cannot be started: it is not tried again.
+/// Exit code reported for a script that cannot be started. It causes no retry.
 const NOT_STARTED: i32 = 2;
-/// The exit code of a simulated crash, as Redis's.
+/// Exit code of a simulated crash, the same as in Redis.
 const CRASHED: i32 = 99;
 
 struct Connection {
@@ -55,7 +55,7 @@ pub struct Watcher {
     store: Store,
     config: Arc<Config>,
     started: Instant,
-    /// When the machine is woken next.
+    /// Time of the state machine's next wake-up.
     alarm_ms: u64,
     links: Links,
     resolver: Option<Resolver>,
@@ -66,7 +66,8 @@ pub struct Watcher {
     stop: bool,
 }
 
-/// Makes the machine of a Sentinel from its configuration; `None`: this is a node. The error is for the operator.
+/// Builds the Sentinel state machine from the configuration, or returns `None` if this process is a data node. The
+/// error text is for the operator.
 pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     let Some(lines) = &config.sentinel else { return Ok(None) };
     let (store, directives) = Store::open(config, lines)?;
@@ -83,7 +84,7 @@ pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     if identity.id.is_empty() {
         identity.id = random_hex();
     }
-    // Whoever cannot remember cannot vote: better to be told so at once than by the first failover that does not happen.
+    // A Sentinel that cannot save its state cannot vote. Fail at start-up instead of at the first failover.
     if !store.save(config, &machine.directives()) {
         return Err(
             "Sentinel cannot save its state, as the log says. Exiting... Let this user write to the config file, \
@@ -94,7 +95,7 @@ pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     Ok(Some((machine, store)))
 }
 
-/// Lets it begin.
+/// Starts monitoring.
 pub fn start(core: &Rc<Core<Watcher>>) {
     core.with(|watcher, io| {
         watcher.machine.start();
@@ -160,7 +161,8 @@ impl Watcher {
 
     // Time
 
-    /// Wakes the machine if its time has come, and sets the alarm anew. That is never put off, or a stream of ticks would keep it from going off.
+    /// Wakes the state machine if the alarm is due, and re-arms the alarm. The alarm is never postponed, because a
+    /// steady stream of ticks would then keep it from firing.
     fn wake_if_due(&mut self, io: &mut ShardIo) {
         if self.alarm_ms <= self.now_ms() {
             self.alarm_ms = u64::MAX;
@@ -169,13 +171,13 @@ impl Watcher {
             self.tell(io, Event::Woken);
         }
         let now_ms = self.now_ms();
-        let look_ms = if self.scripts.is_empty() { u64::MAX } else { now_ms + SCRIPT_LOOK_MS };
-        // What is due at about the same time is done at once.
-        let wakes_at = self.machine.wakes_at().min(look_ms).max(now_ms + 1).next_multiple_of(TOGETHER_MS);
+        let poll_ms = if self.scripts.is_empty() { u64::MAX } else { now_ms + SCRIPT_LOOK_MS };
+        // Coalesce deadlines that are close together.
+        let wakes_at = self.machine.wakes_at().min(poll_ms).max(now_ms + 1).next_multiple_of(TOGETHER_MS);
         self.alarm_ms = self.alarm_ms.min(wakes_at);
     }
 
-    // The machine
+    // The state machine
 
     fn tell(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let now_ms = self.now_ms();
@@ -184,10 +186,10 @@ impl Watcher {
         self.act(io);
     }
 
-    /// Writes down what is to survive. Whether that is so.
+    /// Saves any unsaved state. Returns whether the state is on disk.
     fn save(&mut self) -> bool {
         let mut is_saved = true;
-        // With its vote on disk, a Sentinel may be elected at once, which is to be saved as well.
+        // Once its vote is on disk, a Sentinel may be elected immediately, which changes the state again.
         while self.machine.take_unsaved() {
             let began_ms = self.now_ms();
             is_saved = self.store.save(&self.config, &self.machine.directives());
@@ -215,7 +217,7 @@ impl Watcher {
                 }
                 Action::Send { link, line, bytes } => {
                     if let Some(connection) = self.connections.get(&(link, line)) {
-                        // An instance that takes nothing is found by its silence.
+                        // An instance that stops reading is detected by its missing replies.
                         self.links.send(io, connection.socket, &bytes);
                     }
                 }
@@ -286,7 +288,7 @@ impl Watcher {
         connection.input.extend_from_slice(data);
         let input = std::mem::take(&mut connection.input);
         let mut rest = &input[..];
-        // What a reply leads to may close the connection.
+        // Handling a reply may close the connection.
         while self.sockets.contains_key(&socket) {
             match reply::parse(rest) {
                 Ok(Some((reply, len))) => {
@@ -377,7 +379,7 @@ impl Watcher {
         }
     }
 
-    // The core that has the clients, and the operator
+    // Requests from the client-facing shard, and signals
 
     fn on_control(&mut self, io: &mut ShardIo, control: Control) {
         match control {

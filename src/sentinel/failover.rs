@@ -1,8 +1,8 @@
-//! A failover, from the agreement that the primary is down to the group with another one.
+//! The failover state machine, from agreement that the primary is down to the switch to a new primary.
 //!
-//! The leader of an epoch asks all replicas how much they have, makes the best one a primary, lets the others and the old primary follow it, and tells
-//! everybody. [`super::selection`] chooses the replica. A failover that the operator has asked for differs as
-//! [`super::planned`] describes.
+//! The leader of an epoch asks all replicas for their offsets, promotes the best one, points the other replicas and the
+//! old primary at it, and announces the result. [`super::selection`] chooses the replica. [`super::planned`] describes
+//! how a failover requested by the operator differs.
 
 use tracing::{info, warn};
 
@@ -15,10 +15,10 @@ use super::planned::{ABANDONED_MS, HandOver, Request};
 use super::restart::Restart;
 use super::{Action, Level, Sentinel};
 
-/// The steps, by the names that Redis's Sentinel gives them.
+/// The stages of a failover, named as in Redis Sentinel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Votes are asked for.
+    /// Collecting votes.
     WaitStart,
     SelectReplica,
     SendReplicaOfNoOne,
@@ -38,7 +38,7 @@ impl Stage {
     }
 }
 
-/// When each step was done, for the log and INFO.
+/// Timestamps and vote counts of a failover, for the log and INFO.
 #[derive(Clone, Debug, Default)]
 pub struct Course {
     pub epoch: u64,
@@ -55,32 +55,33 @@ pub struct Course {
 
 #[derive(Debug, Default)]
 pub struct Failover {
-    /// `None`: there is none.
+    /// `None` if no failover is in progress.
     pub stage: Option<Stage>,
     pub epoch: u64,
     pub stage_since: u64,
-    /// Somebody has asked for it: no agreement is needed.
+    /// Set if an operator requested the failover. The Sentinels then need not agree that the primary is down.
     pub request: Option<Request>,
-    /// How far the hand-over of a healthy primary is.
+    /// Progress of the hand-over from a healthy primary.
     pub hand_over: Option<HandOver>,
-    /// The primary was told to pause writes, and has not refused.
+    /// The primary was sent CLIENT PAUSE and has not refused it.
     pub is_paused: bool,
     /// How many INFO commands were sent before this step. Their replies do not show its effect.
     pub infos_before: u64,
-    /// The name of the replica that takes over.
+    /// The name of the replica chosen for promotion.
     pub promoted: Option<String>,
-    /// When the last one began, or the vote went to another Sentinel. The next does not begin before twice the time that one may take.
+    /// When this Sentinel last started a failover or voted for another Sentinel. The next attempt waits twice the
+    /// failover timeout from then.
     pub attempted_ms: Option<u64>,
-    /// When the next one is to begin, as the primary is down.
+    /// Scheduled start of the next failover, while the primary is down.
     pub start_ms: Option<u64>,
-    /// Elections in succession that nobody has won.
+    /// Consecutive elections without a winner.
     splits: u32,
     logged_ms: Option<u64>,
     pub course: Course,
 }
 
 impl Failover {
-    /// Whether the primary may be holding writes back for the replica.
+    /// Returns whether the primary may be pausing writes for a hand-over.
     pub fn is_handing_over(&self) -> bool {
         self.stage == Some(Stage::WaitPromotion) && self.hand_over.is_some()
     }
@@ -89,24 +90,25 @@ impl Failover {
         matches!(self.request, Some(Request::Planned | Request::Forced))
     }
 
-    /// Whether the replica is the primary by now.
+    /// Returns whether the chosen replica has become the primary.
     pub fn has_promoted(&self) -> bool {
         self.stage >= Some(Stage::ReconfigureReplicas)
     }
 }
 
-/// The least that a vote takes, with the disk and a near network. Sentinels that see the same begin at random moments so far apart.
+/// Minimum duration of a vote, including the disk write and a local round trip. It scales the random start delay that
+/// keeps Sentinels from starting elections at the same time.
 const VOTE_MS: u64 = 10;
 const MAX_DELAY_MS: u64 = 1000;
-/// When a Sentinel stands for election again that could not write down its vote.
+/// Delay before a Sentinel that failed to save its vote stands for election again.
 const UNSAVED_PAUSE_MS: u64 = 5000;
-/// How often a Redis Sentinel tries to connect to a primary that is gone.
+/// Interval at which a Redis Sentinel reconnects to an unreachable primary.
 const REDIS_RECONNECT_MS: u64 = 1000;
-/// The part of that period in which a promotion is announced well before its next attempt.
+/// The window within that interval in which a promotion is announced well before the next reconnect.
 const REDIS_READY_MS: std::ops::Range<u64> = 600..850;
-/// For how many periods its attempts keep in step with the loss of the primary. Each is up to 100 ms late.
+/// Number of intervals for which the reconnects stay in phase with the loss of the primary. Each is up to 100 ms late.
 const REDIS_PERIODS_IN_STEP: u64 = 3;
-/// From this `down-after-milliseconds` on, a Redis Sentinel reaches a new primary in time whenever it learns of it.
+/// With at least this `down-after-milliseconds`, a Redis Sentinel always reaches a new primary in time.
 const REDIS_SAFE_DOWN_AFTER_MS: u64 = 1500;
 
 impl Sentinel {
@@ -135,7 +137,7 @@ impl Sentinel {
         group.failover.stage_since = self.clock.now_ms;
     }
 
-    // Beginning
+    // Start and election
 
     fn start_when_due(&mut self, group: &mut Group) {
         if group.agreed_down_since.is_none() {
@@ -159,7 +161,7 @@ impl Sentinel {
         }
     }
 
-    /// Whether somebody has tried a short time ago, and may still be at it.
+    /// Returns whether a recent failover attempt, by any Sentinel, may still be in progress.
     fn leaves_it_to_another(&mut self, group: &mut Group) -> bool {
         let Some(attempted_ms) = group.failover.attempted_ms else { return false };
         let other = group.vote.as_ref().filter(|vote| **vote != self.identity.id);
@@ -168,7 +170,7 @@ impl Sentinel {
             group.sentinels.get(leader).is_none_or(|leader| leader.down_since.is_some() || refuses(leader))
         };
         if other.is_some_and(is_gone) {
-            return false; // nothing comes of it any more
+            return false; // its leader is gone
         }
         let until_ms = attempted_ms + 2 * group.settings.failover_timeout_ms;
         if self.clock.is_due(until_ms) {
@@ -182,7 +184,8 @@ impl Sentinel {
         true
     }
 
-    /// A random time, so that one Sentinel is ahead of the others by as long as a vote takes.
+    /// Returns a random start delay, scaled so that one Sentinel is likely to lead the others by the duration of a
+    /// vote.
     fn delay(&mut self, group: &Group) -> u64 {
         let links = group.sentinels.values().filter_map(|sentinel| self.links.get(&sentinel.link));
         let round_trip_ms = links.map(|link| link.round_trip_ms).max().unwrap_or(0);
@@ -217,7 +220,7 @@ impl Sentinel {
         self.ask_opinions(group);
     }
 
-    /// Without a vote of its own on disk, it cannot lead.
+    /// Withdraws from the election, because a Sentinel cannot lead unless its own vote is on disk.
     pub(super) fn leave_election(&mut self, group: &mut Group) {
         if group.failover.stage == Some(Stage::WaitStart) {
             self.tell(Level::Warning, "-failover-abort-not-elected", group, &group.primary, "");
@@ -246,9 +249,9 @@ impl Sentinel {
             return self.begin_selection(group);
         }
         if group.failover.epoch != epoch {
-            return; // it has begun anew
+            return; // the election was restarted
         }
-        // In an epoch that is not the last one, be it by another group's election, Redis's Sentinels give no votes.
+        // Redis Sentinels vote only in the latest epoch, even if another group's election started that epoch.
         let is_overtaken = has_own_vote && self.epoch > group.failover.epoch;
         let timeout_ms = if is_overtaken { MAX_DELAY_MS } else { self.periods.election_timeout_ms };
         let timeout_ms = timeout_ms.min(group.settings.failover_timeout_ms);
@@ -257,7 +260,7 @@ impl Sentinel {
             self.tell(Level::Warning, "-failover-abort-not-elected", group, &group.primary, "");
             self.abort(group);
             if (is_split || is_overtaken) && count.best_other < count.needed {
-                // Nobody has won: once more, and farther apart.
+                // No winner: retry with a longer random delay.
                 group.failover.splits += 1;
                 group.failover.attempted_ms = None;
             }
@@ -285,10 +288,11 @@ impl Sentinel {
         }
     }
 
-    /// Whether Redis Sentinels would connect to a new primary before they take it for down.
+    /// Returns whether Redis Sentinels would connect to a new primary before they mark it down.
     ///
-    /// They keep their rhythm of reconnecting across a change of the primary, and count the wait as silence. They also
-    /// find the old primary down right at an attempt, so a quick promotion would leave them a whole period to wait.
+    /// They keep their reconnect schedule across a change of primary, and count the wait as downtime. They also mark
+    /// the old primary down right at a reconnect attempt, so a quick promotion would leave them a whole interval to
+    /// wait.
     fn are_redis_sentinels_ready(&mut self, group: &Group) -> bool {
         let links = &self.links;
         let is_redis = |other: &Instance| links.get(&other.link).is_some_and(|link| link.is_up() && !link.is_basalt);
@@ -311,7 +315,7 @@ impl Sentinel {
         }
     }
 
-    /// Whether the replica is a primary shows in its INFO.
+    /// Waits until the replica's INFO shows that it is a primary, or gives up.
     fn await_promotion(&mut self, group: &mut Group) {
         let timeout_ms = group.settings.failover_timeout_ms;
         if let Some(step) = group.failover.hand_over {
@@ -337,7 +341,7 @@ impl Sentinel {
         self.abort(group);
     }
 
-    /// The replica says that it is a primary.
+    /// Continues the failover once the chosen replica reports that it is a primary.
     pub(super) fn promoted(&mut self, group: &mut Group) {
         let now_ms = self.clock.now_ms;
         group.config_epoch = group.failover.epoch;
@@ -351,19 +355,19 @@ impl Sentinel {
         }
         self.tell(Level::Warning, "+failover-state-reconf-slaves", group, &group.primary, "");
         if matches!(group.failover.hand_over, Some(HandOver::Delegated | HandOver::Aborting)) {
-            // Its file still calls it a replica.
+            // Its configuration file still describes a replica.
             self.ask(promoted.link, &[group.settings.word("CONFIG"), "REWRITE"], Asked::Nothing);
         }
         let (from, to) = (group.primary.address.clone(), promoted.address.clone());
         self.reconfigure_clients(group, "leader", &from, &to);
         // Before any CLIENT KILL: a Redis Sentinel that has just reconnected waits a second before it connects again.
         self.announce(group);
-        // One that stands still hears it when it goes on, before it can take any write.
+        // A stalled old primary receives this when it resumes, before it can accept any write.
         self.send_replica_of(&group.settings, &group.primary, Some(&to));
         self.end_pause(group);
     }
 
-    // The others follow
+    // Reconfiguring the other replicas
 
     fn reconfigure(&mut self, group: &mut Group) {
         let Some(promoted) = group.promoted() else { return self.abort(group) };
@@ -400,7 +404,7 @@ impl Sentinel {
             // One node may be known by two names.
             replica.moving == Moving::Done || replica.down_since.is_some() || names.same(&replica.address, &target)
         };
-        // If the new primary is down, the next failover follows, but not for ever this one.
+        // If the new primary is down, this failover waits for its timeout and then makes way for the next one.
         if !(is_late || is_empty || !is_down && group.replicas.values().all(is_done)) {
             return;
         }
@@ -415,12 +419,12 @@ impl Sentinel {
         self.switch_primary(group, &target);
     }
 
-    /// Lets all that have not been told yet follow as well, whether they hear it or not.
+    /// Sends REPLICAOF, best effort, to all replicas that have not been sent it yet.
     fn tell_the_rest(&mut self, group: &mut Group, target: &Address) {
         for name in group.replicas.keys().cloned().collect::<Vec<_>>() {
             let replica = &group.replicas[&name];
-            let is_told = replica.is_promoted || replica.moving != Moving::No;
-            if !is_told && self.send_replica_of(&group.settings, replica, Some(target)) {
+            let is_sent = replica.is_promoted || replica.moving != Moving::No;
+            if !is_sent && self.send_replica_of(&group.settings, replica, Some(target)) {
                 self.tell(Level::Notice, "+slave-reconf-sent-be", group, &group.replicas[&name], "");
             }
         }
@@ -445,14 +449,14 @@ impl Sentinel {
         );
     }
 
-    /// Ends a failover that has not promoted anybody.
+    /// Aborts a failover that has not promoted a replica.
     pub(super) fn abort(&mut self, group: &mut Group) {
         self.revert_hand_over(group);
         group.forget_promotion();
         let failover = &mut group.failover;
         failover.stage = None;
         if failover.request.take().is_some() && group.vote.as_ref() == Some(&self.identity.id) {
-            // Should the primary fail next, the operator's attempt is no reason to wait.
+            // The operator's attempt must not delay a failover if the primary fails next.
             failover.attempted_ms = None;
         }
     }
@@ -462,9 +466,11 @@ impl Sentinel {
         self.actions.push(Action::Crash);
     }
 
-    // Whom nodes follow
+    // Role changes
 
-    /// Makes a node follow `target`, or nobody, write that down, and send its clients away, which then ask who the primary is. Whether it could be told.
+    /// Makes a node replicate `target`, or become a primary if `target` is `None`. The node also rewrites its
+    /// configuration and disconnects its clients, which then look up the primary again. Returns whether the commands
+    /// were sent.
     pub(super) fn send_replica_of(&mut self, settings: &Settings, node: &Instance, target: Option<&Address>) -> bool {
         if target.is_some_and(|target| self.names.same(&node.address, target)) {
             return false;
@@ -476,7 +482,8 @@ impl Sentinel {
         };
         let client = settings.word("CLIENT");
         if node.report.is_failing_over {
-            // It refuses any change of role until then. The writes that it holds back must not run in between.
+            // The node refuses role changes until its FAILOVER ends. Kill its clients first, so that their paused
+            // writes do not run after the abort.
             self.ask(link, &[client, "KILL", "TYPE", "normal"], Asked::Nothing);
             self.ask(link, &[settings.word("FAILOVER"), "ABORT"], Asked::Nothing);
         }
@@ -492,10 +499,10 @@ impl Sentinel {
         commands.iter().all(|words| self.ask(link, words, Asked::Nothing))
     }
 
-    /// The group has another primary: the old one is a replica from now on, or to be one when it comes back.
+    /// Records `address` as the group's primary. The old primary becomes a replica, now or when it returns.
     pub(super) fn switch_primary(&mut self, group: &mut Group, address: &Address) {
         let now_ms = self.clock.now_ms;
-        // A failover that is under way may be overtaken, and the old primary stay.
+        // A later configuration may supersede a failover in progress and keep the old primary.
         let stays = self.names.same(&group.primary.address, address);
         let old = if stays { &group.current().address } else { &group.primary.address };
         let message = format!(
@@ -508,7 +515,7 @@ impl Sentinel {
         );
         self.event(Level::Warning, "+switch-master", Some(&group.settings), message);
         self.replace_primary(group, address);
-        // Its promotion has begun a new history.
+        // The promotion has started a new replication history.
         self.ask_info(&group.settings, &mut group.primary);
         group.failover = Failover { course: std::mem::take(&mut group.failover.course), ..Failover::default() };
         group.agreed_down_since = None;
@@ -520,7 +527,8 @@ impl Sentinel {
             let name = replica.name.clone();
             replica.becomes(Kind::Replica, name);
             replica.follows_since = now_ms;
-            // The old primary may be promoted again by the next failover: how long it has had its role so far proves nothing.
+            // The next failover may promote the old primary again, so the time spent in its earlier role must not
+            // count.
             replica.role_since = now_ms;
         }
         for replica in group.replicas.values() {
@@ -550,7 +558,8 @@ impl Sentinel {
         old.becomes(Kind::Replica, name.clone());
         if let Some(link) = self.links.get_mut(&group.primary.link) {
             link.owner = Owner::Primary { group: group.name.clone() };
-            // The leader has just reached it. An earlier outage, whose end has not shown here yet, must not count.
+            // The leader has just reached the node. An earlier outage whose end this Sentinel has not seen yet must not
+            // count.
             link.silent_since = link.silent_since.map(|_| self.clock.now_ms);
             link.refused_since = None;
             link.retry_ms = self.clock.now_ms;
@@ -558,13 +567,13 @@ impl Sentinel {
         if let Some(link) = self.links.get_mut(&old.link) {
             link.owner = Owner::Replica { group: group.name.clone(), name: name.clone() };
         }
-        // By a name that has been resolved since, it may have been known as a replica as well.
+        // The old primary may also be listed as a replica, under a name that was resolved later.
         if let Some(twin) = group.replicas.insert(name, old) {
             self.leave_link(twin.link);
         }
     }
 
-    /// Calls the script that lets clients know of another primary.
+    /// Queues the `client-reconfig-script` for a change of primary.
     pub(super) fn reconfigure_clients(&mut self, group: &Group, role: &str, from: &Address, to: &Address) {
         let Some(script) = &group.settings.client_reconfig_script else { return };
         let words = [&group.name, role, "start", &self.names.shown(from), &from.port.to_string()];

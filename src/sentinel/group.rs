@@ -1,17 +1,17 @@
-//! A primary with its replicas, and the Sentinels that watch it.
+//! A monitored group: a primary, its replicas, and the Sentinels that watch it.
 
 use std::collections::BTreeMap;
 
 use super::failover::Failover;
 use super::instance::Instance;
 
-/// What the operator has said of a group.
+/// The configured settings of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// How many Sentinels have to agree that the primary is down.
     pub quorum: u32,
     pub down_after_ms: u64,
-    /// How long connections are refused until the process counts as gone.
+    /// How long connections must be refused before the process counts as down.
     pub refused_after_ms: Option<u64>,
     pub failover_timeout_ms: u64,
     pub parallel_syncs: u32,
@@ -19,14 +19,14 @@ pub struct Settings {
     pub auth_pass: Option<String>,
     pub notification_script: Option<String>,
     pub client_reconfig_script: Option<String>,
-    /// How long a primary that was started anew may take until it answers well.
+    /// How long a restarted primary may take to answer PONG.
     pub reboot_down_after_ms: u64,
-    /// What the nodes call a command, by its usual name in capitals.
+    /// Renamed commands, keyed by the standard name in upper case.
     pub renamed: BTreeMap<String, String>,
 }
 
 impl Settings {
-    /// What the nodes call a command.
+    /// Returns the name of `command` on the group's nodes, after `rename-command`.
     pub fn word<'a>(&'a self, command: &'a str) -> &'a str {
         self.renamed.get(command).map_or(command, String::as_str)
     }
@@ -35,19 +35,19 @@ impl Settings {
 pub struct Group {
     pub name: String,
     pub settings: Settings,
-    /// Of the configuration with this primary.
+    /// The epoch in which the current primary was configured.
     pub config_epoch: u64,
     pub primary: Instance,
-    /// By `ip:port`.
+    /// Keyed by `ip:port`.
     pub replicas: BTreeMap<String, Instance>,
-    /// The others, by run ID.
+    /// The other Sentinels, keyed by run ID.
     pub sentinels: BTreeMap<String, Instance>,
-    /// Enough Sentinels have found the primary down, since then.
+    /// When a quorum of Sentinels agreed that the primary is down (ODOWN).
     pub agreed_down_since: Option<u64>,
-    /// Whom this Sentinel has voted for, and in which epoch.
+    /// The ID of the Sentinel that received this Sentinel's vote in `vote_epoch`.
     pub vote: Option<String>,
     pub vote_epoch: u64,
-    /// The epoch of the last vote that is on disk. Nobody hears of a later one.
+    /// The epoch of the last vote saved to disk. A later vote is not revealed until it is saved.
     pub saved_vote_epoch: u64,
     pub failover: Failover,
 }
@@ -57,7 +57,7 @@ impl Group {
         std::iter::once(&mut self.primary).chain(self.replicas.values_mut()).chain(self.sentinels.values_mut())
     }
 
-    /// How many votes make a leader: a majority of all known Sentinels, and no fewer than the quorum.
+    /// Returns the votes needed to lead: a majority of all known Sentinels, and at least the quorum.
     pub fn votes_needed(&self) -> usize {
         let voters = self.sentinels.len() + 1;
         (voters / 2 + 1).max(self.settings.quorum as usize)
@@ -80,7 +80,7 @@ impl Group {
         }
     }
 
-    /// Who is to be used as the primary: in a failover, the promoted replica as soon as it is one.
+    /// Returns the node to use as the primary. During a failover this is the chosen replica, once it has been promoted.
     pub fn current(&self) -> &Instance {
         self.promoted().filter(|_| self.failover.has_promoted()).unwrap_or(&self.primary)
     }

@@ -1,12 +1,13 @@
-//! The message by which Sentinels find each other, and tell each other who is the primary.
+//! The hello message, with which Sentinels discover each other and announce the current primary.
 //!
-//! `ip,port,run id,epoch,group,primary's ip,primary's port,epoch of that`, published at every node of the group and to every other Sentinel.
+//! The format is `ip,port,run id,epoch,group,primary ip,primary port,config epoch`. It is published on every node of
+//! the group and sent to every other Sentinel.
 
 use super::address::{Address, is_host};
 
 pub const CHANNEL: &str = crate::pubsub::SENTINEL_CHANNEL;
 
-/// The highest epoch that is believed: beyond every count, and with room for as many again.
+/// The highest accepted epoch. No real count reaches it, and twice its value does not overflow.
 const MAX_EPOCH: u64 = 1 << 62;
 const MAX_ID: usize = 40;
 

@@ -1,6 +1,6 @@
 //! A node's place in a replication history, which makes the offsets of different nodes comparable.
 
-/// What INFO says in `master_replid`, `master_replid2` and the offsets that belong to them.
+/// The replication IDs from INFO (`master_replid`, `master_replid2`) and their offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// Empty for a node that reports none (Redis before 4.0). Such nodes count as one history.

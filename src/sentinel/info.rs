@@ -1,4 +1,4 @@
-//! What a node says of itself in INFO, as far as Sentinel acts on it.
+//! Parses the fields of a node's INFO reply that Sentinel acts on.
 
 use super::address::{Address, is_host};
 use super::history::History;
@@ -24,12 +24,12 @@ impl Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub run_id: Option<String>,
-    /// A node that is neither tells nothing of the rest either.
+    /// `None` if the node reports neither role. Such a node omits the other replication fields too.
     pub role: Option<Role>,
     pub replicas: Vec<Address>,
     pub primary: Option<Address>,
     pub link_up: bool,
-    /// For how long the link to the primary has been down.
+    /// How long the link to the primary has been down.
     pub link_down_ms: u64,
     pub priority: Option<u64>,
     /// `slave_repl_offset`.
@@ -39,7 +39,7 @@ pub struct Report {
     pub history: History,
     pub announced: bool,
     pub is_loading: bool,
-    /// A replica that takes writes.
+    /// The node is a replica that accepts writes.
     pub is_writable: bool,
     /// A full sync is under way.
     pub is_syncing: bool,

@@ -1,4 +1,4 @@
-//! One node or Sentinel, as this Sentinel sees it.
+//! A monitored instance: this Sentinel's view of one node or of another Sentinel.
 
 use super::address::Address;
 use super::history::History;
@@ -24,7 +24,7 @@ impl Kind {
     }
 }
 
-/// How far a replica is on its way to a new primary.
+/// A replica's progress in switching to a new primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Moving {
     #[default]
@@ -36,14 +36,14 @@ pub enum Moving {
     Done,
 }
 
-/// What another Sentinel thinks of the primary.
+/// Another Sentinel's last answer to IS-MASTER-DOWN-BY-ADDR.
 #[derive(Clone, Debug, Default)]
 pub struct Opinion {
     pub is_down: bool,
     pub said_ms: u64,
-    /// When it was asked last; the answer may be on its way.
+    /// When the last request was sent. Its reply may still be in flight.
     pub asked_ms: Option<u64>,
-    /// Whom it has voted for, in which epoch.
+    /// The Sentinel that received its vote in `leader_epoch`.
     pub leader: Option<String>,
     pub leader_epoch: u64,
 }
@@ -54,15 +54,15 @@ pub struct Instance {
     pub address: Address,
     pub run_id: Option<String>,
     pub link: LinkId,
-    /// Down as this Sentinel sees it, since then.
+    /// When this Sentinel marked the instance subjectively down (SDOWN), if it is down.
     pub down_since: Option<u64>,
-    /// When that has last begun.
+    /// When the instance was last marked down.
     pub last_down_ms: Option<u64>,
-    /// When it was last told who the primary is.
+    /// When the instance was last sent a hello message.
     pub told_ms: Option<u64>,
 
-    // Of a node
-    /// When INFO was last asked for, and got.
+    // Nodes only
+    /// When INFO was last requested. `info_ms` is when it was last received.
     pub info_asked_ms: Option<u64>,
     pub info_ms: Option<u64>,
     pub info: String,
@@ -76,17 +76,17 @@ pub struct Instance {
     pub restart: Restart,
     pub role: Role,
     pub role_since: u64,
-    /// Since when it has followed whom it follows.
+    /// When the node last changed its role or its primary.
     pub follows_since: u64,
-    /// It is not what it should be: when to look again, and to put it right if nobody else has.
+    /// For a misconfigured node: when to check it again, and reconfigure it unless another Sentinel has done so.
     pub put_right_ms: Option<u64>,
-    /// The process was started anew.
+    /// When a restart of the process was detected.
     pub rebooted_ms: Option<u64>,
-    /// It is to be the primary, or is already.
+    /// The node has been chosen for promotion, and may already be the primary.
     pub is_promoted: bool,
     pub moving: Moving,
 
-    // Of a Sentinel
+    // Sentinels only
     pub hello_ms: u64,
     pub opinion: Opinion,
 }
@@ -122,12 +122,12 @@ impl Instance {
         }
     }
 
-    /// Whether it has not been down for so long.
+    /// Returns whether the instance has not been marked down in the last `ms` milliseconds.
     pub fn was_up_for(&self, ms: u64, now_ms: u64) -> bool {
         self.last_down_ms.is_none_or(|at| now_ms.saturating_sub(at) > ms)
     }
 
-    /// The node takes another place in its group.
+    /// Gives the node a new role and name in its group, and resets the state of its previous role.
     pub fn becomes(&mut self, kind: Kind, name: String) {
         self.kind = kind;
         self.name = name;

@@ -1,6 +1,6 @@
-//! The way to one instance: two connections, what is asked on them, and what they tell of its health.
+//! The link to one instance: its two connections, their pending requests, and the instance's health.
 //!
-//! Sentinels that watch several groups together are one instance, and share one link.
+//! A Sentinel that monitors several of the same groups is one instance, with one link that the groups share.
 
 use std::collections::VecDeque;
 
@@ -9,11 +9,11 @@ use super::planned::HandOver;
 
 pub type LinkId = u64;
 
-/// Which of the connections.
+/// One of a link's two connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Line {
     Commands,
-    /// Subscribed to the hello messages; of nodes only.
+    /// Subscribed to hello messages. Only links to nodes have this connection.
     Hellos,
 }
 
@@ -29,10 +29,10 @@ pub enum State {
     },
 }
 
-/// What a reply that is to come answers.
+/// A request that is awaiting its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// Whether it worked is seen by its effect.
+    /// The reply is ignored. Later reports show whether the command worked.
     Nothing,
     Ping,
     Info {
@@ -56,7 +56,7 @@ pub enum Asked {
     },
 }
 
-/// Whose link it is.
+/// The instance that a link belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
     Primary {
@@ -66,55 +66,55 @@ pub enum Owner {
         group: String,
         name: String,
     },
-    /// It is found by its run ID in every group.
+    /// Looked up by run ID in every group.
     Sentinel {
         run_id: String,
     },
 }
 
-/// Questions that may be open on one link. Beyond, nothing more is asked.
+/// Maximum pending requests on a link, per group that uses it. Beyond this, periodic requests are skipped.
 const MAX_ASKED: usize = 100;
 
 pub struct Link {
     pub owner: Owner,
     pub address: Address,
-    /// Groups that use it.
+    /// Number of groups that use the link.
     pub users: usize,
     pub commands: State,
     pub hellos: State,
     pub asked: VecDeque<Asked>,
-    /// The own address on it, as others can reach this Sentinel.
+    /// The local address of the connection, at which others can reach this Sentinel.
     pub own_ip: Option<String>,
-    /// Since when it owes a good answer: the first ping that got none, or the loss of the connection.
+    /// Since when a valid reply is outstanding: the first ping without one, or the loss of the connection.
     pub silent_since: Option<u64>,
-    /// Since when connections have been refused: the process is not there, but its machine is.
+    /// Since when connections have been refused, which means that the host is up but the process is gone.
     pub refused_since: Option<u64>,
     pub pinged_ms: Option<u64>,
-    /// The last answer to a ping, and the last that was a good one.
+    /// Time of the last reply to a ping. `good_ms` is the time of the last valid one.
     pub answered_ms: u64,
     pub good_ms: u64,
-    /// How long the last answer to a ping took.
+    /// Round-trip time of the last ping.
     pub round_trip_ms: u64,
-    /// The last hello message, whoever's.
+    /// Time of the last hello message from any Sentinel.
     pub heard_ms: u64,
-    /// Answers that are to come before messages can: the last one is that to SUBSCRIBE.
+    /// Handshake replies still expected before hello messages can arrive. The last is the reply to SUBSCRIBE.
     pub greetings: usize,
-    /// When to try to connect again, and how many connections in succession were not made or of no use.
+    /// Time of the next connection attempt. `failures` counts consecutive attempts that failed or got no reply.
     pub retry_ms: u64,
     pub failures: u32,
-    /// The line for commands goes to the address that the host name last had, without a lookup.
+    /// The command connection uses the host name's last known address, without a lookup.
     pub uses_last_address: bool,
-    /// How many reports of the primary in succession have named another replica at the same address.
+    /// Consecutive reports from the primary that listed another replica at the same address.
     pub collisions: u32,
-    /// Some instance that it leads to counts as down.
+    /// At least one instance on this link is marked down.
     pub seems_down: bool,
-    /// A script that kept the node busy was told to end.
+    /// SCRIPT KILL or FUNCTION KILL was sent to the busy node.
     pub killed_script: bool,
     /// The last answer to a ping was BUSY.
     pub is_busy: bool,
-    /// When a hello message was last held up by a node that pauses writes.
+    /// When a hello message was last blocked because the node pauses writes.
     pub hello_held_ms: Option<u64>,
-    /// The other Sentinel is known to be Basalt's.
+    /// The peer is known to be a Basalt Sentinel.
     pub is_basalt: bool,
 }
 
@@ -128,7 +128,7 @@ impl Link {
             hellos: State::Down,
             asked: VecDeque::new(),
             own_ip: None,
-            // One that never connects owes an answer from the beginning.
+            // An instance that never connects counts as silent from the start.
             silent_since: Some(now_ms),
             refused_since: None,
             pinged_ms: None,
@@ -161,7 +161,7 @@ impl Link {
         matches!(self.commands, State::Up { .. })
     }
 
-    /// When the connection for commands was made.
+    /// Returns when the command connection was established.
     pub fn up_since(&self) -> Option<u64> {
         match self.commands {
             State::Up { since_ms } => Some(since_ms),
@@ -171,11 +171,11 @@ impl Link {
 
     /// Whether one of its connections is missing.
     pub fn is_disconnected(&self) -> bool {
-        let hears = matches!(self.hellos, State::Up { .. }) || matches!(self.owner, Owner::Sentinel { .. });
-        !(self.is_up() && hears)
+        let is_subscribed = matches!(self.hellos, State::Up { .. }) || matches!(self.owner, Owner::Sentinel { .. });
+        !(self.is_up() && is_subscribed)
     }
 
-    /// Whether something may be asked that can wait.
+    /// Returns whether the link is up and has room for a non-urgent request.
     pub fn has_room(&self) -> bool {
         self.is_up() && self.asked.len() < MAX_ASKED * self.users
     }

@@ -1,15 +1,15 @@
-//! Sentinel: watches groups of nodes, agrees with other Sentinels when a primary is down, and lets a replica take its place.
+//! Sentinel: monitors groups of nodes, agrees with other Sentinels that a primary is down, and promotes a replica.
 //!
-//! [`Sentinel`] is a machine that knows neither sockets nor a clock: events go in with the time, actions come out, and it says when it is to be woken.
-//! [`driver`] is what stands between it and the executor.
+//! [`Sentinel`] is a state machine without sockets or a clock. It takes events with the current time, and returns
+//! actions and its next wake-up time. [`driver`] connects it to the executor.
 //!
-//! Guarantees
-//! - one leader for each epoch: a vote is on disk before anybody hears of it, and there is one for each epoch
-//! - among primaries of several epochs the one of the highest wins, everywhere
-//! - every step follows from the event that allows it, not from the next look at the clock
-//! - names that no longer resolve keep their addresses, so that a failover goes on without the name service
+//! Invariants
+//! - Each epoch has at most one leader: a Sentinel votes once per epoch, and saves its vote before revealing it.
+//! - Every Sentinel adopts the primary with the highest configuration epoch.
+//! - Each step runs as soon as the event that enables it arrives, without waiting for a timer.
+//! - A name that stops resolving keeps its last address, so failovers work without DNS.
 //!
-//! Behaviour, names and texts are those of Redis 7.2's and Valkey 9's Sentinel; theirs can be in the same quorum.
+//! Behaviour, names and texts match the Sentinels of Redis 7.2 and Valkey 9, which can be in the same quorum.
 
 pub mod address;
 mod commands;
@@ -54,16 +54,16 @@ use news::News;
 use periods::Periods;
 use scripts::Scripts;
 
-/// What happens to the machine.
+/// An input to the state machine.
 pub enum Event<'a> {
-    /// A connection is made; what the two ends are.
+    /// A connection was established, with these local and peer addresses.
     Connected {
         link: LinkId,
         line: Line,
         own_ip: Option<IpAddr>,
         peer_ip: Option<IpAddr>,
     },
-    /// It could not be made, or has ended. `refused`: nobody listens there.
+    /// A connection failed or ended. `refused` means that no process listens on the port.
     Lost {
         link: LinkId,
         line: Line,
@@ -78,20 +78,20 @@ pub enum Event<'a> {
         name: &'a str,
         ip: IpAddr,
     },
-    /// A script has ended: with this code, or by this signal.
+    /// A script exited with `code`, or was killed by `signal`.
     ScriptEnded {
         job: u64,
         code: i32,
         signal: i32,
     },
-    /// It is time to look around.
+    /// The wake-up timer fired.
     Woken,
 }
 
-/// What the machine wants done.
+/// An output of the state machine, for the driver to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// [`Event::Connected`] or [`Event::Lost`] answers.
+    /// Opens a connection. The result is [`Event::Connected`] or [`Event::Lost`].
     Connect {
         link: LinkId,
         line: Line,
@@ -102,21 +102,21 @@ pub enum Action {
         line: Line,
         bytes: Vec<u8>,
     },
-    /// No event of it follows.
+    /// Closes a connection. No further events are delivered for it.
     Close {
         link: LinkId,
         line: Line,
     },
-    /// Ask for the address of a host name; [`Event::Resolved`] answers if there is one.
+    /// Resolves a host name. [`Event::Resolved`] follows on success.
     Resolve {
         name: String,
     },
-    /// Tell whoever has subscribed to the channel.
+    /// Publishes a message to the channel's subscribers.
     Publish {
         channel: &'static str,
         message: String,
     },
-    /// [`Event::ScriptEnded`] answers.
+    /// Runs a script. [`Event::ScriptEnded`] follows.
     RunScript {
         job: u64,
         words: Vec<String>,
@@ -124,21 +124,21 @@ pub enum Action {
     KillScript {
         job: u64,
     },
-    /// SIMULATE-FAILURE: end at once, as in a crash.
+    /// Exits immediately, for SIMULATE-FAILURE.
     Crash,
 }
 
-/// What an event is to the log and to scripts.
+/// The severity of an event, which decides where it is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Level {
-    /// Scripts hear of it.
+    /// Also passed to the notification script.
     Warning,
     Notice,
-    /// In the log alone, if that is to be verbose.
+    /// Only logged, at debug level.
     Debug,
 }
 
-/// The time, and when the machine wants to be woken.
+/// The current time and the next wake-up time.
 #[derive(Debug, Default)]
 struct Clock {
     now_ms: u64,
@@ -146,7 +146,7 @@ struct Clock {
 }
 
 impl Clock {
-    /// Whether that moment has come; if not, the machine is woken then.
+    /// Returns whether `at_ms` has been reached. If not, schedules a wake-up for that time.
     fn is_due(&mut self, at_ms: u64) -> bool {
         let is_due = at_ms <= self.now_ms;
         if !is_due {
@@ -155,32 +155,33 @@ impl Clock {
         is_due
     }
 
-    /// The same for what is done again and again. It may be done a little early, so that most of it is done at the same time.
+    /// Returns whether a periodic task is due, and schedules its next wake-up. A task may run up to an eighth of its
+    /// period early, so that most tasks share a wake-up.
     fn comes_round(&mut self, last_ms: u64, period_ms: u64) -> bool {
         if self.now_ms + period_ms / 8 < last_ms + period_ms {
             return self.is_due(last_ms + period_ms);
         }
-        // The next time: an answer that brings nothing new does not ask for it.
+        // Schedule the next run here, because a reply that changes nothing does not schedule it.
         self.is_due(self.now_ms + period_ms);
         true
     }
 }
 
-/// The longest time that nobody looks around.
+/// Maximum time between wake-ups.
 const MAX_REST_MS: u64 = 1000;
 
-/// What this Sentinel says of itself, and to other Sentinels.
+/// This Sentinel's ID, announced address and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// Empty until there is one.
+    /// Empty until it is loaded or generated.
     pub id: String,
     pub announce_ip: Option<String>,
     pub announce_port: Option<u16>,
-    /// Where it listens.
+    /// The listening port.
     pub port: u16,
     pub sentinel_user: Option<String>,
     pub sentinel_pass: Option<String>,
-    /// The own password, which other Sentinels have as well unless there is one of its own for that.
+    /// This Sentinel's own password. It is also sent to other Sentinels unless `sentinel_pass` is set.
     pub requirepass: Option<String>,
 }
 
@@ -201,9 +202,9 @@ pub struct Sentinel {
     /// How many INFO commands were sent. Their numbers show whether a report is later than a step of a failover.
     infos_asked: u64,
     clock: Clock,
-    /// Since when time has gone in jumps, so that nothing can be said of who is silent.
+    /// Start of tilt mode. Time has jumped, so timeouts cannot be trusted.
     tilt_since: Option<u64>,
-    /// How often that has happened.
+    /// Number of times tilt mode was entered.
     tilts: u64,
     periods: Periods,
     scripts: Scripts,
@@ -211,11 +212,11 @@ pub struct Sentinel {
     crashes: Crashes,
     pub log_level: LogLevel,
     dice: Dice,
-    /// What is to survive has changed.
+    /// The persistent state has changed since it was last saved.
     unsaved: bool,
-    /// It could not be written down: when to try again.
+    /// When to retry after a failed save.
     save_again_ms: Option<u64>,
-    /// How long it has taken last to write that down.
+    /// Duration of the last save.
     pub save_ms: u64,
     actions: Vec<Action>,
 }
@@ -246,7 +247,7 @@ impl Sentinel {
         }
     }
 
-    /// The directives have been read: says whom it watches.
+    /// Logs the ID and emits `+monitor` for each group. Call after loading the directives.
     pub fn start(&mut self) {
         info!("Sentinel ID is {}", self.identity.id);
         let monitored: Vec<(String, String)> = self
@@ -262,12 +263,13 @@ impl Sentinel {
         }
     }
 
-    /// What is to be done. To be asked for after each [`Sentinel::handle`] and each command.
+    /// Takes the pending actions. Call after each [`Sentinel::handle`] and each command.
     pub fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Whether [`Sentinel::directives`] are to be written down before anybody hears of what has happened. [`Sentinel::saved`] is to be told how that went.
+    /// Returns whether [`Sentinel::directives`] must be saved before any action or reply is sent, and clears the flag.
+    /// Report the outcome of the save to [`Sentinel::saved`].
     pub fn take_unsaved(&mut self) -> bool {
         std::mem::take(&mut self.unsaved) | self.names.take_changed()
     }
@@ -286,7 +288,7 @@ impl Sentinel {
         hosts
     }
 
-    /// Takes account of an event.
+    /// Processes an event.
     pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
         self.set_time(now_ms);
         let link = match event {
@@ -304,7 +306,7 @@ impl Sentinel {
             }
             Event::Resolved { name, ip } => self.names.learn(name, ip),
             Event::ScriptEnded { job, code, signal } => self.script_ended(job, code, signal),
-            // Everything that waits for a moment says so again.
+            // Every task that is still waiting schedules its wake-up again below.
             Event::Woken => self.clock.wake_ms = now_ms + MAX_REST_MS,
         }
         match owner {
@@ -316,7 +318,7 @@ impl Sentinel {
         }
     }
 
-    /// Time goes on. If it has jumped, nobody can be called silent for a while.
+    /// Advances the clock. After a jump, enters tilt mode, in which no instance is marked down.
     fn set_time(&mut self, now_ms: u64) {
         let late = now_ms.saturating_sub(self.clock.wake_ms);
         self.clock.now_ms = now_ms;
@@ -328,7 +330,7 @@ impl Sentinel {
         }
     }
 
-    /// Looks at everything that time, or what has just happened, may have changed.
+    /// Runs all work that the passage of time or the last event may have made due.
     pub fn tend(&mut self) {
         self.unsaved |= self.save_again_ms.is_some_and(|at_ms| self.clock.is_due(at_ms));
         self.names.trim(self.links.values().map(|link| link.address.host.as_str()));
@@ -344,7 +346,7 @@ impl Sentinel {
         self.tend_scripts();
     }
 
-    /// Lets `f` work on a group and the rest of the machine at once.
+    /// Calls `f` with mutable access to both a group and the rest of the state machine.
     fn with_group<R>(&mut self, name: &str, f: impl FnOnce(&mut Sentinel, &mut Group) -> R) -> Option<R> {
         let (name, mut group) = self.groups.remove_entry(name)?;
         let result = f(self, &mut group);
@@ -361,7 +363,7 @@ impl Sentinel {
         id
     }
 
-    /// One group needs the link no more.
+    /// Drops one group's reference to a link, and closes the link if that was the last one.
     fn leave_link(&mut self, id: LinkId) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.users -= 1;
@@ -371,7 +373,7 @@ impl Sentinel {
         }
     }
 
-    /// Closes both connections; they are made anew.
+    /// Closes both connections. They are reopened later.
     fn disconnect(&mut self, id: LinkId) {
         self.close(id, Line::Commands);
         self.close(id, Line::Hellos);
@@ -389,7 +391,7 @@ impl Sentinel {
         self.actions.push(Action::Close { link: id, line });
     }
 
-    /// Sends a command whose answer is `asked`. Whether it could be sent.
+    /// Sends a command and queues `asked` to handle its reply. Returns whether the command was sent.
     fn ask(&mut self, id: LinkId, words: &[&str], asked: Asked) -> bool {
         let Some(link) = self.links.get_mut(&id).filter(|link| link.is_up()) else { return false };
         link.asked.push_back(asked);
@@ -399,7 +401,7 @@ impl Sentinel {
 
     // Events
 
-    /// How an instance is called in events: clients and scripts take these words apart.
+    /// Formats an instance for an event message. Clients and scripts parse this format.
     fn describe(&self, group: &Group, instance: &Instance) -> String {
         let own = format!(
             "{} {} {} {}",
@@ -415,7 +417,7 @@ impl Sentinel {
         format!("{own} @ {name} {} {}", self.names.shown(&primary.address), primary.address.port)
     }
 
-    /// Tells the log and subscribers, and of what is serious the script as well.
+    /// Logs and publishes an event. Warnings also go to the notification script.
     fn event(&mut self, level: Level, channel: &'static str, settings: Option<&Settings>, message: String) {
         match level {
             Level::Warning => warn!("{channel} {message}"),
@@ -430,7 +432,7 @@ impl Sentinel {
         self.actions.push(Action::Publish { channel, message });
     }
 
-    /// The same about an instance of a group.
+    /// Logs and publishes an event about an instance of a group.
     fn tell(&mut self, level: Level, channel: &'static str, group: &Group, instance: &Instance, more: &str) {
         let message = self.describe(group, instance) + more;
         self.event(level, channel, Some(&group.settings), message);

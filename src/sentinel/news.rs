@@ -1,4 +1,4 @@
-//! What nodes and other Sentinels tell: answers to pings, INFO, and hello messages.
+//! Handles replies and messages from nodes and other Sentinels: ping replies, INFO and hello messages.
 
 use super::address::Address;
 use super::failover::Stage;
@@ -11,17 +11,20 @@ use super::{Action, Level, Sentinel};
 use crate::resp::reply::Reply;
 use crate::types::byte_text;
 
-/// A node that says it is a primary, and is not, may know better for so many periods of hello messages.
+/// Hello periods to wait before demoting a replica that reports itself as a primary. It may have been promoted by a
+/// failover that this Sentinel has not seen yet.
 const HELLO_PERIODS: u64 = 4;
 
-/// How long one Sentinel has to put a node right until it is the next one's turn: it may notice a period of INFO later, and the node has to write it down.
+/// Time that each Sentinel gets to reconfigure a node before the next one tries. It covers one INFO period and the
+/// node's CONFIG REWRITE.
 const TURN_MS: u64 = 2000;
 
-/// Replicas, and Sentinels, of one group. Nobody has more; who invents some does not get farther.
+/// Maximum replicas per group, and below it maximum Sentinels. Both exceed any real deployment and bound forged
+/// reports.
 pub(super) const MAX_REPLICAS: usize = 1000;
 const MAX_SENTINELS: usize = 100;
 
-/// Whether something may follow from what was said. Mostly everybody is as well as before.
+/// Whether a reply may require further work. Most replies only confirm that an instance is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
     None,
@@ -133,7 +136,7 @@ impl Sentinel {
         }
     }
 
-    /// Takes over what a node says. Which role it has had before, if that is another one.
+    /// Stores a node's INFO report. Returns the node's previous role if the role changed.
     fn take_info(&mut self, group: &mut Group, name: Option<&str>, number: u64, text: &str) -> Option<Role> {
         let now_ms = self.clock.now_ms;
         let reboot_matters = group.settings.reboot_down_after_ms > 0;
@@ -165,7 +168,7 @@ impl Sentinel {
         node.track_history(is_rebooted, now_ms);
         if is_rebooted {
             if name.is_none() {
-                // They may be about to copy a primary that has lost its data.
+                // The replicas may be about to copy a primary that has lost its data.
                 group.replicas.values_mut().for_each(|replica| replica.info_asked_ms = None);
             }
             self.tell(Level::Notice, "+reboot", group, node_of(group, name), "");
@@ -184,7 +187,7 @@ impl Sentinel {
         self.tell(Level::Debug, channel, group, node, &more);
     }
 
-    /// The primary names its replicas.
+    /// Adds the replicas that the primary's report lists.
     fn find_replicas(&mut self, group: &mut Group) {
         let named = group.primary.report.replicas.clone();
         self.doubt_shared_addresses(group, &named);
@@ -200,8 +203,8 @@ impl Sentinel {
         }
     }
 
-    /// Two connected replicas are not at one address: a lookup has had an outdated answer. Or they announce wrong names, which no lookup mends, so the
-    /// interval doubles each time.
+    /// Resolves names again if two connected replicas appear to share an address, which suggests a stale DNS answer.
+    /// The interval doubles each time, because lookups do not help if the replicas announce wrong names.
     pub(super) fn doubt_shared_addresses(&mut self, group: &Group, named: &[Address]) {
         let mut doubtful = Vec::new();
         for replica in group.replicas.values() {
@@ -218,7 +221,8 @@ impl Sentinel {
         }
     }
 
-    /// One process that is known by two addresses, having changed them or having several, is one node: that which the primary names, or the primary itself.
+    /// Removes duplicate entries for a process that is known under two addresses, because it moved or has several.
+    /// Keeps the primary, or the entry that the primary lists.
     fn forget_twins(&mut self, group: &mut Group, named: &[Address]) {
         if group.failover.stage.is_some() {
             return;
@@ -242,14 +246,15 @@ impl Sentinel {
         let name = self.names.place(&address);
         let link = self.new_link(Owner::Replica { group: group.name.clone(), name: name.clone() }, &address);
         let replica = Instance::new(Kind::Replica, name.clone(), address, link, self.clock.now_ms);
-        // One whose host name has led to this address before. The primary names it again, at its new one.
+        // This replaces a replica whose host name used to resolve to this address. The primary lists that replica again
+        // under its new address.
         if let Some(moved) = group.replicas.insert(name.clone(), replica) {
             self.leave_link(moved.link);
         }
         name
     }
 
-    /// Compares what a replica says of itself with what it should be.
+    /// Compares a replica's report with its expected configuration, and acts on any difference.
     fn judge_replica(&mut self, group: &mut Group, name: &str) {
         if self.tilt_since.is_some() {
             return;
@@ -271,7 +276,7 @@ impl Sentinel {
                     self.ask_info(settings, primary);
                 }
                 let replica = &group.replicas[name];
-                // As long as somebody may have made it one whose message is still on its way, it is left alone.
+                // Leave it alone while the hello message of a Sentinel that promoted it may still be in flight.
                 let wait_ms = HELLO_PERIODS * self.periods.publish_ms;
                 if self.is_settled(group, replica, replica.role_since, wait_ms) && self.follow(group, name) {
                     self.tell(Level::Notice, "+convert-to-slave", group, &group.replicas[name], "");
@@ -284,30 +289,31 @@ impl Sentinel {
         }
     }
 
-    /// Whether what a replica says since that moment stays, so that it is to be put right: a majority confirms it, or so much time has passed.
+    /// Returns whether a replica's misconfiguration, seen since `since_ms`, is stable enough to correct: a majority has
+    /// confirmed the primary since then, or `wait_ms` has passed.
     fn is_settled(&mut self, group: &Group, replica: &Instance, since_ms: u64, wait_ms: u64) -> bool {
         self.is_confirmed(group, since_ms)
             || self.clock.is_due(since_ms + wait_ms) && replica.was_up_for(wait_ms, self.clock.now_ms)
     }
 
-    /// Whether a majority has said since that moment, and well after it, that the primary is the one that is known here.
+    /// Returns whether a majority has confirmed the known primary well after `since_ms`.
     fn is_confirmed(&self, group: &Group, since_ms: u64) -> bool {
         let confirms = |sentinel: &&Instance| sentinel.hello_ms > since_ms + self.periods.publish_ms / 4;
         let voters = group.sentinels.len() + 1;
         group.sentinels.values().filter(confirms).count() + 1 > voters / 2 && !group.sentinels.is_empty()
     }
 
-    /// Lets a node follow the primary, if that is well, and if it is for this Sentinel to say so.
+    /// Points a node at the primary, if the primary is healthy and it is this Sentinel's turn. Returns whether it did.
     fn follow(&mut self, group: &mut Group, name: &str) -> bool {
         let primary = &group.primary;
-        // What it said before the other node changed its role may be over.
+        // A report from the primary that predates the other node's role change may be outdated.
         let since = group.replicas[name].role_since;
         let is_recent = primary
             .info_ms
             .is_some_and(|info_ms| info_ms >= since && self.clock.now_ms - info_ms < 2 * self.periods.info_ms);
         let is_sane = primary.role == Role::Primary
             && primary.down_since.is_none()
-            // One that has just ended does not count as down yet, and others may have replaced it already.
+            // A primary that has just exited is not marked down yet, and may already have been replaced.
             && self.may_be_copied(primary)
             && !self.may_have_only_copy(group, &group.replicas[name])
             && !primary.report.is_failing_over
@@ -319,8 +325,9 @@ impl Sentinel {
             && self.send_replica_of(&group.settings, &group.replicas[name], Some(&group.primary.address))
     }
 
-    /// All Sentinels see at about the same time that a node is wrong, but each that puts it right sends its clients away. So they take turns, by their IDs,
-    /// and look again before.
+    /// Returns whether it is this Sentinel's turn to reconfigure a node. All Sentinels notice a misconfiguration at
+    /// about the same time, and each correction disconnects the node's clients. They therefore take turns in ID order,
+    /// and check the node again first.
     fn is_turn(&self, group: &mut Group, name: &str) -> bool {
         let now_ms = self.clock.now_ms;
         let is_ahead = |sentinel: &&Instance| sentinel.down_since.is_none() && sentinel.name < self.identity.id;
@@ -336,7 +343,7 @@ impl Sentinel {
         is_turn
     }
 
-    /// A replica that was told to follow the new primary is on its way, or there.
+    /// Tracks the progress of a replica that was pointed at the new primary.
     fn judge_move(&mut self, group: &mut Group, name: &str) {
         let Some(target) = group.promoted().map(|promoted| promoted.address.clone()) else { return };
         let Some(replica) = group.replicas.get_mut(name) else { return };
@@ -352,7 +359,7 @@ impl Sentinel {
         }
     }
 
-    /// A replica that follows somebody else is put right: it was away in the failover.
+    /// Reconfigures a replica that follows the wrong primary, for example because it missed a failover.
     fn judge_primary_of(&mut self, group: &mut Group, name: &str) {
         let replica = &group.replicas[name];
         let wait_ms = group.settings.failover_timeout_ms;
@@ -364,7 +371,8 @@ impl Sentinel {
 
     // Hello messages
 
-    /// A node has answered to what is said first. If it lets nobody subscribe, as without the password, the connection is of no use.
+    /// Handles a handshake reply on the hello connection. Closes the connection if SUBSCRIBE fails, for example for
+    /// lack of a password.
     fn on_greeted(&mut self, id: LinkId, reply: &Reply) {
         let retry_ms = self.clock.now_ms + self.periods.ping_ms;
         let link = link_mut(self, id);
@@ -375,7 +383,7 @@ impl Sentinel {
         }
     }
 
-    /// Something came on a connection that listens to hello messages.
+    /// Handles a message on a hello connection.
     fn on_message(&mut self, reply: &Reply) {
         let Reply::Array(parts) = reply else { return };
         if let [kind, channel, Reply::Bulk(message)] = &parts[..]
@@ -387,10 +395,11 @@ impl Sentinel {
         }
     }
 
-    /// Another Sentinel has said who it is, and who is the primary.
+    /// Handles a hello message, which identifies its sender and the sender's current primary.
     pub(super) fn on_hello(&mut self, hello: &Hello) {
         if hello.run_id == self.identity.id {
-            // Under another ID at its own address it would ask itself, and count its vote twice.
+            // If this Sentinel's own address were listed under another ID, it would query itself and count its vote
+            // twice.
             return self.forget_others_at(&hello.sentinel, &hello.run_id);
         }
         if !self.names.may_be(&hello.primary.host) {
@@ -405,7 +414,7 @@ impl Sentinel {
             group.sentinels.get(&hello.run_id).is_some_and(same)
         });
         match is_known {
-            None => return, // a group that is not watched here
+            None => return, // the group is not monitored here
             Some(true) => {}
             Some(false) => self.meet(hello),
         }
@@ -420,7 +429,7 @@ impl Sentinel {
         });
     }
 
-    /// A Sentinel that is new, or has another address.
+    /// Registers a Sentinel that is new or has changed its address.
     fn meet(&mut self, hello: &Hello) {
         let (id, address) = (&hello.run_id, &hello.sentinel);
         self.forget_others_at(address, id);
@@ -439,7 +448,7 @@ impl Sentinel {
         self.unsaved = true;
     }
 
-    /// The Sentinel with this ID has the address: whoever has had it before is no more.
+    /// Removes all Sentinels at `address` whose ID is not `id`.
     fn forget_others_at(&mut self, address: &Address, id: &str) {
         let mut all = Vec::new();
         for group in self.groups.values() {
@@ -462,7 +471,7 @@ impl Sentinel {
         group.sentinels.insert(id.to_owned(), sentinel);
     }
 
-    /// The link to a Sentinel: the one that other groups have, if there is one.
+    /// Returns the link to a Sentinel, sharing that of another group if there is one.
     pub(super) fn sentinel_link(&mut self, id: &str, address: &Address) -> LinkId {
         let known = self.groups.values().find_map(|group| group.sentinels.get(id)).map(|sentinel| sentinel.link);
         if let Some((known, link)) = known.and_then(|known| Some((known, self.links.get_mut(&known)?))) {
@@ -472,7 +481,7 @@ impl Sentinel {
         self.new_link(Owner::Sentinel { run_id: id.to_owned() }, address)
     }
 
-    /// A Sentinel has another address, in all groups.
+    /// Updates a Sentinel's address in all groups.
     fn move_sentinel(&mut self, hello: &Hello) {
         let Hello { sentinel: address, run_id, .. } = hello;
         let mut link = None;
@@ -496,7 +505,7 @@ impl Sentinel {
         self.unsaved = true;
     }
 
-    /// Another Sentinel knows a later configuration.
+    /// Adopts the newer configuration from another Sentinel's hello message.
     fn take_configuration(&mut self, group: &mut Group, hello: &Hello) {
         group.config_epoch = hello.config_epoch;
         self.unsaved = true;
@@ -516,7 +525,7 @@ fn link_mut(machine: &mut Sentinel, id: LinkId) -> &mut super::link::Link {
     machine.links.get_mut(&id).expect("a link that has just answered")
 }
 
-/// The replica of that name, or the primary.
+/// Returns the named replica, or the primary if `name` is `None`.
 fn node<'a>(group: &'a mut Group, name: Option<&str>) -> &'a mut Instance {
     match name {
         Some(name) => group.replicas.get_mut(name).expect("asked for by its name"),

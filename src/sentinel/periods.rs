@@ -1,9 +1,9 @@
-//! How often things happen and how long they may take, as `SENTINEL DEBUG` shows and changes it.
+//! Sentinel's intervals and timeouts, which `SENTINEL DEBUG` shows and changes.
 
-/// Far beyond any use, so that sums of times cannot overflow.
+/// Upper limit of any period: far above practical values, but low enough that sums of times cannot overflow.
 pub const MAX_PERIOD_MS: u64 = 1 << 40;
 
-/// Milliseconds throughout.
+/// All values are in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Periods {
     pub info_ms: u64,
@@ -42,7 +42,7 @@ impl Default for Periods {
 }
 
 impl Periods {
-    /// All of them with their names, in Redis's order.
+    /// Returns all periods with their names, in Redis's order.
     pub fn named(&mut self) -> [(&'static str, &mut u64); 13] {
         [
             ("info-period", &mut self.info_ms),

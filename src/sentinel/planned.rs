@@ -1,17 +1,17 @@
-//! A failover that the operator has asked for. The primary stops taking writes before the replica is promoted.
+//! Planned failover, requested by the operator. The primary stops accepting writes before the replica is promoted.
 //!
-//! Normally the primary hands over by itself, with its command FAILOVER. If it lacks or refuses that, the leader takes
-//! the same steps from outside: it pauses writes until the replica has caught up, fences the primary, compares the
-//! final offsets, and promotes the replica. To fence a primary is to make it a replica of itself. It then refuses
-//! writes for as long as it takes, and cannot copy a node that has less data.
+//! Normally the primary hands over by itself, with its FAILOVER command. If it lacks or refuses that command, the
+//! leader performs the same steps remotely: it pauses writes until the replica has caught up, fences the primary,
+//! compares the final offsets, and promotes the replica. Fencing makes the primary a replica of itself, so it refuses
+//! writes indefinitely and cannot copy a node that has less data.
 //!
 //! Invariants
-//! - unless the failover is forced, no replica is promoted past a healthy primary without all of its writes
-//! - that depends on no timeout: the pause only makes it likely that the comparison succeeds
-//! - a coordinated failover has the votes of a majority and goes through the primary, or does not happen
-//! - every step ends by the nodes' reports or by a deadline, even if a reply is lost
-//! - if the leader dies, a pause and a waiting FAILOVER expire; a primary left as a replica is found down after
-//!   [`ABANDONED_MS`], and the next leader completes or reverts the hand-over
+//! - Unless the failover is forced, a replica replaces a healthy primary only if it has all of that primary's writes.
+//! - This guarantee depends on no timeout. The pause only makes it likely that the offsets match.
+//! - A coordinated failover has a majority of votes and goes through the primary, or does not happen.
+//! - Every step ends on a node's report or at a deadline, even if a reply is lost.
+//! - If the leader dies, the pause and a pending FAILOVER expire. A primary left as a replica is marked down after
+//!   [`ABANDONED_MS`], and the next leader completes or reverts the hand-over.
 
 use tracing::{info, warn};
 
@@ -27,11 +27,11 @@ use crate::resp::reply::Reply;
 
 /// How long a failover that needs no votes waits for them.
 const VOTES_WAIT_MS: u64 = 500;
-/// The distance between epochs that Sentinels take without votes.
+/// Spacing of the epoch ranges that Sentinels use for failovers without votes.
 const EPOCHS_APART: u64 = 1000;
 /// How long the leader waits for the reports of all replicas. An old report can only lead to a slower hand-over.
 const REPORT_WAIT_MS: u64 = 500;
-/// How long writes are held back for a replica that is behind.
+/// Maximum time that writes are paused for a lagging replica.
 pub(super) const MAX_HAND_OVER_MS: u64 = 10_000;
 /// How long the primary may be a replica before the other node has taken over.
 const TAKEOVER_MS: u64 = 3000;
@@ -40,7 +40,7 @@ pub(super) const ABANDONED_MS: u64 = TAKEOVER_MS + 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// `SENTINEL FAILOVER name`: also without votes, and without a primary that is down.
+    /// `SENTINEL FAILOVER name`: proceeds even without votes, or if the primary is down.
     Planned,
     /// `SENTINEL FAILOVER name COORDINATED`.
     Coordinated,
@@ -59,9 +59,9 @@ pub enum HandOver {
     Paused,
     /// CLIENT KILL was sent, because the primary does not pause writes.
     Cleared,
-    /// The primary was told to follow itself.
+    /// The primary was made a replica of itself.
     Fenced,
-    /// The replica has every write, and was told to be a primary.
+    /// The replica has every write, and was sent REPLICAOF NO ONE.
     Promoting,
 }
 
@@ -70,7 +70,8 @@ fn hand_over_ms(group: &Group) -> u64 {
 }
 
 impl Sentinel {
-    /// A planned failover does not depend on votes, but gets them where it can, so that its epoch is unique.
+    /// Returns whether a planned failover proceeds without a majority. It needs no votes, but collects them where it
+    /// can, so that its epoch is unique.
     pub(super) fn goes_on_alone(&mut self, group: &mut Group, count: &Count) -> bool {
         let is_over = count.open == 0 || self.clock.is_due(group.failover.stage_since + VOTES_WAIT_MS);
         if !is_over {
@@ -82,11 +83,11 @@ impl Sentinel {
             }
             return false;
         }
-        // Far from the epochs of elections, and in a range that is this Sentinel's by the order of IDs.
+        // Pick an epoch far from those of elections, in the range that this Sentinel's rank by ID assigns to it.
         let rank = group.sentinels.keys().filter(|id| **id < self.identity.id).count() as u64;
         let voters = group.sentinels.len() as u64 + 1;
         let range = (self.epoch / EPOCHS_APART + 2).next_multiple_of(voters) + rank;
-        // Chance helps where Sentinels do not know the same others.
+        // The random part avoids collisions if Sentinels have different lists of peers.
         self.epoch = range * EPOCHS_APART + self.dice.below(EPOCHS_APART as usize / 2) as u64;
         self.unsaved = true;
         group.failover.epoch = self.epoch;
@@ -140,10 +141,10 @@ impl Sentinel {
 
     fn begin_hand_over(&mut self, group: &mut Group) {
         let Some(replica) = group.promoted() else { return };
-        // The primary compares texts: it knows a replica by a name or by an address, not by both.
+        // The primary compares strings, so use the form (name or IP address) in which it lists the replica.
         let listed = group.primary.report.replicas.iter().find(|listed| self.names.same(listed, &replica.address));
         let host = listed.map_or_else(|| self.names.shown(&replica.address), |listed| listed.host.clone());
-        // Its own timeout is for the case that this Sentinel is gone by then.
+        // The command's own timeout covers the case that this Sentinel dies.
         let (port, timeout) = (replica.address.port.to_string(), (2 * hand_over_ms(group)).to_string());
         self.tell(Level::Notice, "+failover-state-wait-promotion", group, replica, "");
         self.enter(group, Stage::WaitPromotion);
@@ -189,7 +190,7 @@ impl Sentinel {
                 self.call_off(group, error);
             }
             (HandOver::Fenced, Reply::Simple(text)) if text.contains("Already connected") => {
-                // The fence and the pause are not this leader's to lift.
+                // Another leader owns the fence and the pause, so do not lift them.
                 (group.failover.hand_over, group.failover.is_paused) = (None, false);
                 self.call_off(group, "another Sentinel is handing over");
             }
@@ -203,7 +204,7 @@ impl Sentinel {
     pub(super) fn tend_hand_over(&mut self, group: &mut Group, step: HandOver) {
         let (Some(replica), primary) = (group.promoted(), &group.primary) else { return self.abort(group) };
         if self.is_primary_lost(group) {
-            // Another replica may have more by now.
+            // Another replica may have more data by now.
             group.forget_promotion();
             return self.begin_selection(group);
         }
@@ -249,15 +250,15 @@ impl Sentinel {
                 self.ask_promoted(group);
             }
             HandOver::Promoting if has_all && has_taken_over => self.promoted(group),
-            // A fenced primary lets no replica connect again.
+            // A replica cannot reconnect to a fenced primary.
             HandOver::Fenced if are_current && !replica.report.link_up => self.give_up_promotion(group),
             HandOver::Cleared | HandOver::Fenced | HandOver::Promoting if is_hopeless => self.give_up_promotion(group),
             HandOver::Cleared | HandOver::Fenced | HandOver::Promoting => {}
         }
     }
 
-    /// A hand-over does not rest in tilt mode: it holds writes back, and its safety does not depend on the clock.
-    /// It first waits for the news of the time that was missed.
+    /// Advances a hand-over even in tilt mode, because it blocks writes and its safety does not depend on the clock.
+    /// Waits one hello period first, to receive any messages that were missed.
     pub(super) fn tend_hand_over_in_tilt(&mut self, group: &mut Group, tilt_since: u64) {
         if let Some(step) = group.failover.hand_over.filter(|_| group.failover.is_handing_over())
             && self.clock.is_due(tilt_since + self.periods.publish_ms)
@@ -266,7 +267,7 @@ impl Sentinel {
         }
     }
 
-    /// Without CONFIG REWRITE: a primary that restarts now must not come back as its own replica.
+    /// Makes the primary a replica of itself. There is no CONFIG REWRITE, so that a restart lifts the fence.
     fn fence(&mut self, group: &mut Group) {
         let address = &group.primary.address;
         let (host, port) = (self.names.shown(address), address.port.to_string());
@@ -283,7 +284,7 @@ impl Sentinel {
         self.abort(group);
     }
 
-    /// Lets the primary take writes again after a hand-over that has failed.
+    /// Lets the primary accept writes again after a failed hand-over.
     pub(super) fn revert_hand_over(&mut self, group: &mut Group) {
         if matches!(group.failover.hand_over, Some(HandOver::Fenced | HandOver::Promoting)) {
             self.ask(group.primary.link, &[group.settings.word("SLAVEOF"), "NO", "ONE"], Asked::Nothing);
@@ -301,7 +302,7 @@ impl Sentinel {
     }
 }
 
-/// Why a primary cannot begin a hand-over.
+/// Returns the reason why a primary cannot begin a hand-over, if any.
 fn obstacle(primary: &Instance) -> Option<&'static str> {
     if primary.report.is_failing_over {
         Some("the primary is in another hand-over")

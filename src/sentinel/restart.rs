@@ -1,8 +1,8 @@
-//! A primary that restarts without its data. It answers as if it were healthy, and its replicas would copy the loss.
+//! Detects a primary that has restarted without its data. It looks healthy, and its replicas would copy the loss.
 //!
 //! Invariants
-//! - such a primary counts as down while a node that may be promoted still has the data
-//! - meanwhile only such a node is promoted, and no node is told to follow the primary
+//! - Such a primary counts as down while a promotable node still has the data.
+//! - During that time only a node with the data is promoted, and no node is pointed at the primary.
 
 use super::Sentinel;
 use super::group::Group;
@@ -48,7 +48,7 @@ impl Instance {
         }
     }
 
-    /// Takes the data that the node has now as its own, whatever a restart has lost.
+    /// Accepts the node's current history as valid, even if a restart lost data.
     pub(super) fn accept_history(&mut self) {
         self.restart = Restart::None;
         self.history = Some(self.report.history.clone());
@@ -90,7 +90,7 @@ impl Sentinel {
             return;
         }
         let follows = replica.report.primary.as_ref().is_some_and(|of| self.names.same(of, &primary.address));
-        // It may know the primary by another address.
+        // The replica may know the primary by another address.
         if follows || would_be_emptied(replica, primary) {
             group.primary.history = Some(replica.report.history.clone());
             group.primary.restart = Restart::Empty { since_ms: self.clock.now_ms };
@@ -107,13 +107,14 @@ impl Sentinel {
         }
     }
 
-    /// Whether other nodes may be told to copy `primary`: the process that answers now has reported, with its data.
+    /// Returns whether other nodes may sync from `primary`: its current process has reported, and has not lost its
+    /// data.
     pub(super) fn may_be_copied(&self, primary: &Instance) -> bool {
         let is_current = |link: &Link| link.up_since().is_some_and(|since_ms| primary.info_ms >= Some(since_ms));
         self.links.get(&primary.link).is_some_and(is_current) && primary.restart == Restart::None
     }
 
-    /// Whether telling `node` to follow the primary has to wait, because it may have the only copy of the data.
+    /// Returns whether `node` may have the only copy of the data, and so must not be pointed at the primary yet.
     pub(super) fn may_have_only_copy(&self, group: &Group, node: &Instance) -> bool {
         let until_ms = node.follows_since + DOUBT_PERIODS * group.settings.failover_timeout_ms;
         would_be_emptied(node, &group.primary) && self.clock.now_ms < until_ms

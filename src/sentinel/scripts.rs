@@ -1,22 +1,22 @@
-//! The operator's scripts: called for events, again after a while where that fails, and ended when they take too long.
+//! The queue of notification and reconfiguration scripts, with retries and a limit on run time.
 
 use super::{Action, Level, Sentinel};
 
-/// Calls that may wait. Beyond, the oldest that does not run is dropped.
+/// Maximum queued jobs. Beyond this, the oldest job that is not running is dropped.
 const MAX_QUEUED: usize = 256;
 const MAX_RUNNING: usize = 16;
 const MAX_TRIES: u32 = 10;
-/// A script that ends with this code wants to be called again.
+/// The exit code with which a script requests a retry.
 const TRY_AGAIN: i32 = 1;
 
 pub struct Job {
     id: u64,
     pub words: Vec<String>,
     pub tries: u32,
-    /// Since when it runs, or not before when it is to.
+    /// The start time if the job is running, otherwise the earliest time at which it may start.
     pub at_ms: u64,
     pub runs: bool,
-    /// Of the process, while it runs.
+    /// The process ID while the job is running.
     pub pid: u32,
 }
 
@@ -43,7 +43,7 @@ impl Scripts {
 }
 
 impl Sentinel {
-    /// Starts what is due, and ends what has run too long.
+    /// Starts the jobs that are due, and kills those that have run too long.
     pub(super) fn tend_scripts(&mut self) {
         let mut running = self.scripts.running();
         let now_ms = self.clock.now_ms;
@@ -51,7 +51,7 @@ impl Sentinel {
         for job in &mut self.scripts.jobs {
             if job.runs {
                 if self.clock.is_due(job.at_ms + self.periods.script_max_runtime_ms) {
-                    // Its end is told soon; if not, it is ended once more.
+                    // Restart the timeout, so that the kill is repeated if no exit is reported.
                     job.at_ms = now_ms;
                     late.push(format!("{} {}", job.words[0], job.pid));
                     self.actions.push(Action::KillScript { job: job.id });
@@ -69,7 +69,7 @@ impl Sentinel {
         }
     }
 
-    /// A script runs as this process.
+    /// Records the process ID of a started job.
     pub fn script_started(&mut self, job: u64, pid: u32) {
         if let Some(job) = self.scripts.jobs.iter_mut().find(|known| known.id == job) {
             job.pid = pid;
@@ -82,7 +82,7 @@ impl Sentinel {
         if (signal != 0 || code == TRY_AGAIN) && job.tries < MAX_TRIES {
             job.runs = false;
             job.pid = 0;
-            // Twice as long each time.
+            // Exponential backoff.
             job.at_ms = self.clock.now_ms + (self.periods.script_retry_delay_ms << (job.tries - 1));
             return;
         }

@@ -1,9 +1,10 @@
-//! The choice of the node that becomes the primary.
+//! Selects the replica to promote.
 //!
 //! Invariants
-//! - an unplanned failover ranks by reports that were asked for after the election, as long as any arrives
-//! - offsets are compared only within the primary's history
-//! - a node that is loading is never chosen; one in a full sync or with another history only if there is no other
+//! - An unplanned failover ranks by reports requested after the election, provided that any arrives.
+//! - Offsets are compared only within the primary's history.
+//! - A loading node is never chosen. A node in a full sync or with an unrelated history is chosen only as a last
+//!   resort.
 
 use std::cmp::Reverse;
 
@@ -21,13 +22,13 @@ pub(super) const DEFAULT_PRIORITY: u64 = 100;
 /// How long the leader waits for the report of a replica that is not known to be down.
 const REPORT_WAIT_MS: u64 = 5000;
 
-/// What a node's data is worth, best first. It counts before `replica-priority`.
+/// The quality of a node's data, best first. It takes precedence over `replica-priority`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
-    /// It has been promoted with all that any replica has, and clients may have written to it since.
+    /// Already promoted, with at least as much data as any replica. Clients may have written to it since.
     TookOver,
     Follows,
-    /// Its data is about to be replaced, by a full sync or by that of a primary that has restarted empty.
+    /// Its data is about to be replaced by a full sync, in progress or expected from a primary that restarted empty.
     Syncing,
     Unrelated,
     Empty,
@@ -36,7 +37,7 @@ enum Standing {
 struct Candidate<'a> {
     node: &'a Instance,
     standing: Standing,
-    /// How much of the primary's history it has.
+    /// The offset up to which the node has the primary's history.
     shared: u64,
 }
 
@@ -105,15 +106,16 @@ impl Sentinel {
         self.abort(group);
     }
 
-    /// Whether the node has still to answer the INFO of this step, and may do so.
+    /// Returns whether the node's reply to this step's INFO is outstanding and can still be expected.
     pub(super) fn is_report_awaited(&self, group: &Group, node: &Instance) -> bool {
         let may_answer = self.links.get(&node.link).is_some_and(|link| link.refused_since.is_none() && !link.is_busy);
-        // A primary is also down for having the wrong role.
+        // A primary that still answers can be marked down for reporting the wrong role.
         let is_there = node.down_since.is_none() || node.kind == Kind::Primary && self.answers(node);
         may_answer && is_there && !self.has_reported(group, node)
     }
 
-    /// Whether the node's report was asked for in this step of the failover, and its process is still connected.
+    /// Returns whether the node's report was requested in this step of the failover, and its process is still
+    /// connected.
     pub(super) fn has_reported(&self, group: &Group, node: &Instance) -> bool {
         let up_since = self.links.get(&node.link).and_then(|link| link.up_since());
         node.report_number > group.failover.infos_before && up_since.is_some_and(|since| node.info_ms >= Some(since))
@@ -187,7 +189,8 @@ impl Sentinel {
         })
     }
 
-    /// The history of the primary. If it is unknown, or none of `nodes` shares it, that of the furthest replica.
+    /// Returns the primary's history. If that is unknown, or none of `nodes` shares it, returns the history of the most
+    /// advanced replica.
     fn reference_history<'a>(&self, group: &'a Group, nodes: &[&'a Instance]) -> Option<&'a History> {
         let is_shared = |known: &&History| nodes.iter().any(|node| node.report.history.shared_with(known).is_some());
         let furthest = || {
@@ -230,13 +233,14 @@ impl Sentinel {
     /// Gives the primary its role back.
     fn restore_primary(&mut self, group: &mut Group) {
         if self.send_replica_of(&group.settings, &group.primary, None) {
-            // A Sentinel that is away may know of a failover to another node. The later epoch keeps it from undoing this.
+            // An unreachable Sentinel may know of a failover to another node. The newer epoch keeps it from undoing
+            // this.
             group.config_epoch = group.failover.epoch;
             self.unsaved = true;
             self.tell(Level::Warning, "+convert-to-master", group, &group.primary, "");
             self.announce(group);
             self.ask_info(&group.settings, &mut group.primary);
-            // Not down any more while the answer is on its way, and no reason to delay the next failover.
+            // Do not count the primary as down while the reply is in flight, and do not delay the next failover.
             group.primary.role_since = self.clock.now_ms;
             group.failover.attempted_ms = None;
         }

@@ -1,4 +1,4 @@
-//! What can be changed while a Sentinel runs: `SENTINEL SET`, `CONFIG` and `DEBUG`.
+//! Runtime configuration of a Sentinel: `SENTINEL SET`, `CONFIG` and `DEBUG`.
 
 use super::commands::Answered;
 use super::directives::{MAX_WORD, change};
@@ -42,7 +42,7 @@ impl Sentinel {
             while let Some((option, values)) = rest.split_first() {
                 let option = option.to_ascii_lowercase();
                 let count = if option == "rename-command" { 2 } else { 1 };
-                let Some((values, behind)) = values.split_at_checked(count) else { return Err(unknown(&rest[0])) };
+                let Some((values, remaining)) = values.split_at_checked(count) else { return Err(unknown(&rest[0])) };
                 if values.iter().any(|value| value.len() > MAX_WORD) {
                     return Err(Error::with(format!("ERR The value of '{option}' is too long")));
                 }
@@ -53,7 +53,7 @@ impl Sentinel {
                 let shown = if option == "auth-pass" { "******".to_owned() } else { values.join(" ") };
                 sentinel.tell(Level::Warning, "+set", group, &group.primary, &format!(" {option} {shown}"));
                 sentinel.unsaved = true;
-                rest = behind;
+                rest = remaining;
             }
             Ok(Answered::WhenSaved)
         });
@@ -110,7 +110,7 @@ impl Sentinel {
         self.config_set(&words(args, 3))
     }
 
-    /// All of the changes, or none.
+    /// Applies all of the changes, or none if any is invalid.
     fn config_set(&mut self, words: &[String]) -> Result<Answered, Error> {
         let before = (self.identity.clone(), self.names.resolve, self.names.announce);
         let mut seen = Vec::new();

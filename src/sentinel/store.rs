@@ -1,7 +1,8 @@
-//! Where a Sentinel keeps what is to survive: its configuration file, or with `sentinel state-file` a file of its own, so that the configuration may be
-//! read-only. [`config::replace`] writes either.
+//! Persists a Sentinel's state, either in its configuration file or, with `sentinel state-file`, in a separate file so
+//! that the configuration can be read-only. [`config::replace`] writes both kinds.
 //!
-//! A state file holds no copy of what the configuration says: a setting or a group that is taken out of the configuration is gone at the next start.
+//! A state file does not duplicate the configuration. A setting or group that is removed from the configuration is gone
+//! at the next start.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -16,21 +17,22 @@ use crate::types::byte_text;
 use crate::types::quote::split_quoted;
 
 const HEAD: &str = "# What this Sentinel has to remember. It is written by itself; do not edit it while it runs.";
-/// What is remembered even if the configuration says it, too. In everything else the configuration has the last word.
+/// Directives that are saved even if the configuration has them too. For all others the configuration takes precedence.
 const REMEMBERED: [&str; 6] =
     ["myid", "current-epoch", "config-epoch", "leader-epoch", "known-replica", "known-sentinel"];
-/// In place of `monitor` for a group that the configuration names: the line says where the primary is, and adds no group.
+/// Replaces `monitor` for a configured group. It records the primary's address without adding a group.
 const PRIMARY: &str = "known-primary";
 
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     state_file: Option<PathBuf>,
-    /// The directives of the configuration, where there is a state file.
+    /// The directives of the configuration, if a state file is used.
     configured: Vec<Vec<String>>,
 }
 
 impl Store {
-    /// Finds out where to keep things, and what was kept: the directives to begin with, each without the word `sentinel`. The error is for the operator.
+    /// Opens the store, and returns it with the initial directives, each without the leading word `sentinel`. The error
+    /// text is for the operator.
     pub fn open(config: &Config, lines: &[SentinelLine]) -> Result<(Store, Vec<Vec<String>>), String> {
         let configured = without_copies(config.file.as_deref(), lines);
         let path = configured.iter().rev().find_map(|words| match &words[..] {
@@ -47,12 +49,12 @@ impl Store {
         Ok((store, directives))
     }
 
-    /// Whether the configuration has the last word on what this line says.
+    /// Returns whether the configuration overrides this directive.
     fn is_configured(&self, words: &[String]) -> bool {
         !REMEMBERED.contains(&words[0].as_str()) && self.configured.iter().any(|other| same_subject(other, words))
     }
 
-    /// What the state file is to contain.
+    /// Returns the contents of the state file for these directives.
     fn text(&self, lines: &[String]) -> String {
         let kept = lines.iter().filter_map(|line| match words(line) {
             Some(words) if self.is_configured(&words) => {
@@ -63,15 +65,15 @@ impl Store {
         kept.fold(format!("{HEAD}\n"), |text, line| text + &line + "\n")
     }
 
-    /// What is configured, with what was remembered.
+    /// Merges the saved directives into the configured ones.
     fn merge(&self, kept: Vec<Vec<String>>) -> Vec<Vec<String>> {
         let mut all = self.configured.clone();
         for words in kept {
             let names_primary = is(&words, "monitor") || is(&words, PRIMARY);
             match all.iter_mut().find(|other| is(other, "monitor") && other.get(1) == words.get(1)) {
-                // The primary may have changed since; how many have to agree is still said by the configuration.
+                // The primary's address comes from the saved state, and the quorum from the configuration.
                 Some(line) if names_primary => take_place(line, &words),
-                // The group was taken out of the configuration.
+                // The group was removed from the configuration.
                 None if is_of_group(&words[0]) && !is(&words, "monitor") && words.len() > 2 => {}
                 _ if self.is_configured(&words) => {}
                 _ => all.push(words),
@@ -80,7 +82,7 @@ impl Store {
         all
     }
 
-    /// Writes the directives down. Whether that is done: if not, the log says why.
+    /// Saves the directives. Returns whether that succeeded, and logs the reason if not.
     pub fn save(&self, config: &Config, lines: &[String]) -> bool {
         let result = match &self.state_file {
             None => config::rewrite_sentinel(config, lines),
@@ -96,7 +98,7 @@ impl Store {
     }
 }
 
-/// The configuration file has to take what a Sentinel remembers.
+/// Checks that the configuration file is writable.
 fn may_write(config: &Config) -> Result<(), String> {
     let Some(file) = &config.file else {
         return Err("Sentinel needs config file on disk to save state. Exiting... Start it as: basalt --sentinel /path/to/sentinel.conf".to_owned());
@@ -110,8 +112,9 @@ fn may_write(config: &Config) -> Result<(), String> {
     })
 }
 
-/// The directives, without copies: what the command line or an included file says gets into the file with whatever is saved, and so is there twice at the next
-/// start. As ever the later line counts, but where the primary is by now, the file knows.
+/// Returns the directives without duplicates. Directives from the command line or an included file are saved into the
+/// configuration file, so they appear twice at the next start. The later line wins as usual, except that the primary's
+/// address comes from the saved file.
 fn without_copies(file: Option<&Path>, lines: &[SentinelLine]) -> Vec<Vec<String>> {
     let is_saved = |line: &SentinelLine| matches!(&line.origin, LineOrigin::File(path) if Some(path.as_path()) == file);
     let mut kept: Vec<SentinelLine> = Vec::new();
@@ -136,7 +139,7 @@ fn exclude_each_other(one: &[String], other: &[String]) -> bool {
     (is(one, "monitor") || is(one, "rename-command")) && same_subject(one, other)
 }
 
-/// Takes the address of the primary over from another line that monitors the group.
+/// Copies the primary's address from another `monitor` line for the group.
 fn take_place(line: &mut [String], from: &[String]) {
     if let ([_, _, host, port, _], [_, _, new_host, new_port, _]) = (line, from) {
         (*host, *port) = (new_host.clone(), new_port.clone());
@@ -154,7 +157,8 @@ fn words(line: &str) -> Option<Vec<String>> {
     Some(words.collect()).filter(|words: &Vec<String>| !words.is_empty())
 }
 
-/// The directives of a state file. One that is missing is created, for its owner alone: commands can put passwords into it.
+/// Reads the directives of a state file. A missing file is created with mode 0600, because it may come to hold
+/// passwords.
 fn read(path: &Path) -> io::Result<Vec<Vec<String>>> {
     if !path.try_exists()? {
         OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;

@@ -1,4 +1,4 @@
-//! What is done about every instance all the time: connect, ask, and see who is down.
+//! Periodic monitoring of every instance: connects, sends PING, INFO and hello messages, and detects failures.
 
 use std::net::IpAddr;
 
@@ -13,22 +13,22 @@ use super::planned::{ABANDONED_MS, MAX_HAND_OVER_MS};
 use super::restart::Restart;
 use super::{Action, Address, Level, Sentinel, send};
 
-/// The first pause after a connection could not be made; each failure doubles it.
+/// Initial delay after a failed connection attempt. Each further failure doubles it.
 const RETRY_MS: u64 = 50;
-/// How long a connection may take to be made. Later the packets that ask for it are so rare that a new one is quicker.
+/// Connect timeout. After this time, SYN retransmissions are so far apart that a new attempt is faster.
 const CONNECTING_MS: u64 = 2000;
 /// The shortest time between two pings.
 const MIN_PING_MS: u64 = 50;
-/// At least so many pings go to a primary within `down-after-milliseconds`, if that is not below 400 ms: the first of them that gets no answer begins
-/// that time.
+/// Minimum number of pings to a primary per `down-after-milliseconds`, if that is at least 400 ms. The timeout starts
+/// at the first unanswered ping.
 const PINGS: u64 = 8;
-/// How often a node is looked at that is on its way to another role.
+/// INFO interval for a node that is changing its role or primary.
 const MOVING_INFO_MS: u64 = 100;
-/// And one whose primary is down, or that has no link to it, or follows somebody else.
+/// INFO interval for a replica whose primary is down, whose link is down, or that follows the wrong primary.
 const CLOSE_INFO_MS: u64 = 1000;
-/// How long all nodes are watched that closely after a vote, which may be for a hand-over.
+/// How long all nodes are polled at the short INFO interval after a vote, which may be for a hand-over.
 const AFTER_VOTE_MS: u64 = 3 * MAX_HAND_OVER_MS;
-/// How long a primary that has held up a hello message gets no other.
+/// How long hello messages to a primary are suspended after it has blocked one.
 const HELLO_PAUSE_MS: u64 = 5000;
 
 impl Sentinel {
@@ -59,11 +59,11 @@ impl Sentinel {
             };
             self.ask_regularly(settings, instance, info_ms);
             if holds_writes {
-                // PUBLISH would wait with the writes, and the pings behind it: the primary would seem down.
+                // PUBLISH would block along with the writes, and delay later pings, so the primary would seem down.
                 continue;
             }
             if instance.told_ms.is_none_or(|told_ms| self.clock.comes_round(told_ms, self.periods.publish_ms)) {
-                // If that fails, the next one is not far.
+                // A failed send is not retried, because the next hello follows soon.
                 instance.told_ms = Some(self.clock.now_ms);
                 listeners.push(instance.link);
             }
@@ -83,7 +83,7 @@ impl Sentinel {
 
     // Connections
 
-    /// Makes the connections that are missing.
+    /// Opens any missing connections to an instance.
     fn connect(&mut self, settings: &Settings, instance: &Instance) {
         if instance.address.port == 0 {
             return;
@@ -97,7 +97,7 @@ impl Sentinel {
             if *link.state(*line) == State::Down && self.clock.is_due(link.retry_ms) {
                 *link.state(*line) = State::Connecting { since_ms: self.clock.now_ms };
                 let mut address = link.address.clone();
-                // Where a name does not resolve any more, its last address is tried in turn with it.
+                // In case the name has stopped resolving, alternate between it and its last address.
                 if link.failures % 2 == 1
                     && let Some(ip) = self.names.ip(&address.host)
                 {
@@ -111,16 +111,17 @@ impl Sentinel {
         }
     }
 
-    /// Whether the node has lately held up a hello message, as it does with every PUBLISH while it pauses writes.
+    /// Returns whether the node has recently blocked a hello message, as it blocks every PUBLISH while writes are
+    /// paused.
     ///
-    /// Pings wait behind that message, so the connection is replaced. A node that is really silent does not answer on
-    /// the new one either.
+    /// Pings queue up after that message, so the connection is replaced. A node that is really unresponsive does not
+    /// answer on the new connection either.
     fn holds_hellos(&mut self, settings: &Settings, id: LinkId) -> bool {
         let now_ms = self.clock.now_ms;
         let Some(link) = self.links.get_mut(&id) else { return false };
-        let patience_ms = (settings.down_after_ms / 4).min(self.periods.ping_ms) + 2 * link.round_trip_ms;
+        let timeout_ms = (settings.down_after_ms / 4).min(self.periods.ping_ms) + 2 * link.round_trip_ms;
         if let Some(Asked::Hello { sent_ms }) = link.asked.front()
-            && self.clock.is_due(sent_ms + patience_ms)
+            && self.clock.is_due(sent_ms + timeout_ms)
         {
             link.hello_held_ms = Some(now_ms);
             self.close(id, Line::Commands);
@@ -129,7 +130,7 @@ impl Sentinel {
         link.hello_held_ms.is_some_and(|at_ms| now_ms < at_ms + HELLO_PAUSE_MS)
     }
 
-    /// Containers inherit each other's addresses: a name's last address is void once another name leads there.
+    /// Drops a name's last known address once another name resolves to it. Containers reuse each other's addresses.
     fn leave_reassigned_address(&mut self, id: LinkId) {
         let Some(link) = self.links.get(&id).filter(|link| link.uses_last_address) else { return };
         let mut looked_up = self.links.values().filter(|other| other.is_up() && !other.uses_last_address);
@@ -138,7 +139,7 @@ impl Sentinel {
         }
     }
 
-    /// Forgets where a link's host name led, and has the link connect anew.
+    /// Forgets the address of a link's host name, and makes the link reconnect.
     pub(super) fn look_up_again(&mut self, id: LinkId) {
         let Some(link) = self.links.get(&id) else { return };
         warn!("The address of {} belongs to another host name as well: looking it up again", link.address.host);
@@ -147,7 +148,7 @@ impl Sentinel {
         self.close(id, Line::Hellos);
     }
 
-    /// Gives up a connection that takes too long to be made, or on which nothing comes any more.
+    /// Closes a connection that takes too long to establish or has stopped receiving data.
     fn close_silent(&mut self, settings: &Settings, id: LinkId, line: Line) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let is_silent = match *link.state(line) {
@@ -156,13 +157,13 @@ impl Sentinel {
             State::Up { since_ms } if !self.clock.is_due(since_ms + self.periods.min_link_reconnect_ms) => false,
             State::Up { .. } if line == Line::Hellos => self.clock.is_due(link.heard_ms + 3 * self.periods.publish_ms),
             State::Up { .. } => {
-                let patience_ms = settings.down_after_ms / 2;
-                let owes = link.silent_since.is_some_and(|since| self.clock.is_due(since + patience_ms));
-                owes && self.clock.is_due(link.answered_ms + patience_ms)
+                let timeout_ms = settings.down_after_ms / 2;
+                let owes = link.silent_since.is_some_and(|since| self.clock.is_due(since + timeout_ms));
+                owes && self.clock.is_due(link.answered_ms + timeout_ms)
             }
         };
         if is_silent {
-            // A name that takes long to resolve has failed as well.
+            // A slow name lookup also counts as a failure.
             link.failures += u32::from(matches!(*link.state(line), State::Connecting { .. }));
             self.close(id, line);
         }
@@ -204,7 +205,7 @@ impl Sentinel {
         }
     }
 
-    /// What the operator has said of a node; of Sentinels nothing.
+    /// Returns the group settings for a link to a node, or `None` for a link to a Sentinel.
     fn settings_of(&self, owner: &Owner) -> Option<&Settings> {
         match owner {
             Owner::Primary { group } | Owner::Replica { group, .. } => {
@@ -214,7 +215,7 @@ impl Sentinel {
         }
     }
 
-    /// What is said first on a connection.
+    /// Returns the handshake commands for a new connection.
     fn greeting(&self, owner: &Owner, line: Line) -> Vec<Vec<String>> {
         let identity = &self.identity;
         let settings = self.settings_of(owner);
@@ -241,7 +242,7 @@ impl Sentinel {
         let now_ms = self.clock.now_ms;
         let refused_after_ms = self.links.get(&id).and_then(|link| self.settings_of(&link.owner)?.refused_after_ms);
         let Some(link) = self.links.get_mut(&id) else { return };
-        let of_use_since = match (std::mem::take(link.state(line)), line) {
+        let working_since = match (std::mem::take(link.state(line)), line) {
             (State::Up { since_ms }, Line::Commands) => (link.answered_ms >= since_ms).then_some(since_ms),
             (State::Up { since_ms }, Line::Hellos) => (link.greetings == 0).then_some(since_ms),
             (State::Down | State::Connecting { .. }, _) => None,
@@ -251,12 +252,13 @@ impl Sentinel {
             link.silent_since.get_or_insert(now_ms);
             link.refused_since = if refused { link.refused_since.or(Some(now_ms)) } else { None };
         }
-        if let Some(since_ms) = of_use_since {
-            // Perhaps only this connection has ended: it shows at once, unless the peer ends each one as soon as it has answered.
+        if let Some(since_ms) = working_since {
+            // Only this connection may have ended, so reconnect immediately. The rate limit covers a peer that closes
+            // each connection right after replying.
             link.retry_ms = now_ms.max(since_ms + RETRY_MS);
             link.failures = 0;
         } else if link.refused_since.zip(refused_after_ms).is_some_and(|(since, after_ms)| now_ms < since + after_ms) {
-            // A process that is back in time must be found in time.
+            // Retry quickly, so that a process that returns within `refused-after-milliseconds` is not marked down.
             link.retry_ms = now_ms + RETRY_MS;
         } else {
             link.retry_ms = now_ms + (RETRY_MS << link.failures.min(10)).min(self.periods.ping_ms);
@@ -264,7 +266,7 @@ impl Sentinel {
         }
     }
 
-    // What is asked and told again and again
+    // Periodic requests
 
     fn ping(&mut self, id: LinkId, word: &str) {
         if !self.ask(id, &[word], Asked::Ping) {
@@ -279,10 +281,10 @@ impl Sentinel {
 
     fn ask_regularly(&mut self, settings: &Settings, instance: &mut Instance, info_ms: u64) {
         let Some(link) = self.links.get(&instance.link) else { return };
-        let most_ms = settings.down_after_ms.min(self.periods.ping_ms);
+        let max_ms = settings.down_after_ms.min(self.periods.ping_ms);
         let ping_ms = match instance.kind {
-            Kind::Primary => (settings.down_after_ms / PINGS).max(MIN_PING_MS).min(most_ms),
-            Kind::Replica | Kind::Sentinel => most_ms,
+            Kind::Primary => (settings.down_after_ms / PINGS).max(MIN_PING_MS).min(max_ms),
+            Kind::Replica | Kind::Sentinel => max_ms,
         };
         let pinged_ms = link.pinged_ms.unwrap_or(0);
         let connected_ms = link.up_since().unwrap_or(0);
@@ -292,7 +294,7 @@ impl Sentinel {
         if instance.kind != Kind::Sentinel {
             let last_ms = instance.info_asked_ms.map(|asked_ms| asked_ms.max(instance.info_ms.unwrap_or(0)));
             let is_old = |last_ms: u64| {
-                // Who was away may have come back as another.
+                // A node that was disconnected may have restarted or changed its role.
                 last_ms < connected_ms
                     || self.clock.comes_round(last_ms, info_ms)
                     || instance.put_right_ms.is_some_and(|at_ms| last_ms < at_ms && self.clock.is_due(at_ms))
@@ -326,7 +328,7 @@ impl Sentinel {
         }
     }
 
-    /// Tells these instances of the group who this Sentinel is, and who is the primary.
+    /// Sends a hello message, with this Sentinel's identity and the current primary, on the given links.
     fn say_hello(&mut self, group: &Group, listeners: &[LinkId]) {
         let current = &group.current().address;
         let mut hello = Hello {
@@ -338,7 +340,7 @@ impl Sentinel {
             config_epoch: group.config_epoch,
         };
         for id in listeners {
-            // As the one who is told can reach it.
+            // Announce the local address of this link, which the recipient can reach.
             let own_ip = self.links.get(id).and_then(|link| link.own_ip.as_ref());
             if let Some(host) = self.identity.announce_ip.as_ref().or(own_ip) {
                 hello.sentinel.host.clone_from(host);
@@ -348,7 +350,7 @@ impl Sentinel {
         }
     }
 
-    /// Sends the hello message now. The old primary gets it later, since it may be holding PUBLISH back.
+    /// Sends the hello message immediately. The old primary gets it later, because it may be blocking PUBLISH.
     pub(super) fn announce(&mut self, group: &mut Group) {
         let mut listeners = Vec::new();
         for instance in group.sentinels.values_mut().chain(group.replicas.values_mut()) {
@@ -359,9 +361,9 @@ impl Sentinel {
         self.say_hello(group, &listeners);
     }
 
-    // Who is down
+    // Failure detection
 
-    /// Finds whom this Sentinel cannot reach any more, or again.
+    /// Updates the subjective down state (SDOWN) of every instance in the group.
     fn find_down(&mut self, group: &mut Group) {
         let Group { primary, replicas, sentinels, .. } = &*group;
         let all = std::iter::once(primary).chain(replicas.values()).chain(sentinels.values());
@@ -406,7 +408,8 @@ impl Sentinel {
         let is_replica = is_primary && instance.role == Role::Replica && {
             let is_followed =
                 |node: &Instance| instance.report.primary.as_ref().is_some_and(|of| self.names.same(of, &node.address));
-            // Outside the group it may follow a new primary that only another Sentinel knows so far.
+            // If it follows a node outside the group, that may be a new primary that only another Sentinel knows so
+            // far.
             let is_in_group = is_followed(instance) || group.replicas.values().any(is_followed);
             let is_abandoned = is_in_group && !group.failover.has_promoted();
             let wait_ms = if is_abandoned { ABANDONED_MS } else { settings.down_after_ms + 2 * self.periods.info_ms };
@@ -417,7 +420,7 @@ impl Sentinel {
         is_silent || is_gone || is_replica || reboots || is_primary && group.has_primary_lost_data()
     }
 
-    /// Finds whether enough Sentinels agree that the primary is down.
+    /// Updates the objective down state (ODOWN): whether a quorum agrees that the primary is down.
     fn find_agreed_down(&mut self, group: &mut Group) {
         let others = group.sentinels.values().filter(|sentinel| sentinel.opinion.is_down).count();
         let agree = others + 1;

@@ -1,10 +1,12 @@
-//! What the other Sentinels think of a primary, and who leads a failover.
+//! Leader election: asks other Sentinels whether the primary is down, and casts and counts votes.
 //!
 //! Invariants
-//! - this Sentinel votes once for each group and epoch, and never in one before that of its last vote or of the group's configuration
-//! - votes are counted for the epoch in which they were given, and only until this Sentinel votes in a later one
-//! - all groups count the same epochs, but the election of one does not touch that of another
-//! - before a vote leaves, it is on disk: until [`Sentinel::saved`] says so, nobody is told of it, and the own election waits; one that cannot be saved is none
+//! - This Sentinel votes once per group and epoch, and never in an epoch before that of its last vote or of the group's
+//!   configuration.
+//! - Votes count for the epoch in which they were cast, and only until this Sentinel votes in a later epoch.
+//! - All groups share one epoch counter, but one group's election does not affect another's.
+//! - A vote is saved before it is revealed. Until [`Sentinel::saved`] confirms the save, no reply includes the vote and
+//!   this Sentinel's own election waits. A vote that cannot be saved is void.
 
 use tracing::info;
 
@@ -15,21 +17,21 @@ use super::link::Asked;
 use super::{Level, Sentinel};
 use crate::resp::reply::Reply;
 
-/// How soon others are asked again that do not think so yet: they have seen the same moment a little later.
+/// Short interval for asking Sentinels that do not agree yet. They usually detect the same failure slightly later.
 const ASK_SOON_MS: u64 = 50;
-/// How long that goes on after the primary was found down.
+/// How long the short interval applies after the primary was marked down.
 const SOON_MS: u64 = 1000;
-/// An opinion counts for so many times the period in which it is asked for.
+/// Number of ask periods for which an opinion stays valid.
 const OPINION_PERIODS: u64 = 5;
 
-/// Epochs that a Sentinel may have missed.
+/// The largest jump in the epoch that is accepted in one step.
 const MOST_MISSED: u64 = 1 << 32;
 
-/// When a save that has failed is tried again.
+/// Delay before a failed save is retried.
 const SAVE_AGAIN_MS: u64 = 5000;
 
 impl Sentinel {
-    /// While the primary seems down, asks all others what they think; in an election, for their votes, too.
+    /// Asks the other Sentinels for their opinion while the primary is down, and for their votes during an election.
     pub(super) fn ask_opinions(&mut self, group: &mut Group) {
         let is_election = group.failover.stage == Some(Stage::WaitStart);
         if is_election && !group.has_saved_vote() {
@@ -43,7 +45,7 @@ impl Sentinel {
             return;
         };
         let now_ms = self.clock.now_ms;
-        // The last epoch may be that of another group's election by now.
+        // The current epoch may belong to another group's election by now.
         let (candidate, epoch) = match group.failover.stage {
             Some(_) => (self.identity.id.clone(), group.failover.epoch),
             None => ("*".to_owned(), self.epoch),
@@ -69,7 +71,7 @@ impl Sentinel {
         }
     }
 
-    /// Another Sentinel has answered: whether the primary is down, whom it has voted for, and in which epoch.
+    /// Records another Sentinel's reply: whether the primary is down, and its vote with the epoch.
     pub(super) fn on_opinion(&mut self, group: &mut Group, name: &str, reply: &Reply) {
         let Reply::Array(parts) = reply else { return };
         let [Reply::Int(is_down), leader, Reply::Int(epoch)] = &parts[..] else { return };
@@ -87,17 +89,18 @@ impl Sentinel {
         }
     }
 
-    /// Whether there can have been so many epochs. Who believed any number would come to one that others refuse.
+    /// Returns whether `epoch` is plausible. Accepting any number could raise the epoch to a value that others refuse.
     pub(super) fn believes(&self, epoch: u64) -> bool {
         epoch <= self.epoch + MOST_MISSED
     }
 
-    /// Another Sentinel is farther ahead than is believed at once. Its epoch is approached in steps, or the two would never work together.
+    /// Advances the epoch by the largest allowed step, towards a Sentinel that is too far ahead. Otherwise the two
+    /// could never cooperate.
     pub(super) fn catch_up(&mut self, group: &Group) {
         self.learn_epoch(group, self.epoch + MOST_MISSED);
     }
 
-    /// Another Sentinel has told of an epoch.
+    /// Adopts an epoch reported by another Sentinel, if it is newer.
     pub(super) fn learn_epoch(&mut self, group: &Group, epoch: u64) {
         if epoch > self.epoch {
             self.epoch = epoch;
@@ -106,7 +109,7 @@ impl Sentinel {
         }
     }
 
-    /// Gives the vote for an epoch to `candidate`, unless it was given already.
+    /// Votes for `candidate` in `epoch`, unless this Sentinel has already voted in it.
     pub(super) fn vote(&mut self, group: &mut Group, epoch: u64, candidate: &str) {
         self.learn_epoch(group, epoch);
         if epoch > group.vote_epoch.max(group.config_epoch) {
@@ -115,14 +118,14 @@ impl Sentinel {
             self.unsaved = true;
             self.event(Level::Warning, "+vote-for-leader", Some(&group.settings), format!("{candidate} {epoch}"));
             if candidate != self.identity.id {
-                // It is the other one's turn.
+                // Give the candidate time before starting a failover here.
                 group.failover.attempted_ms = Some(self.clock.now_ms);
                 group.failover.start_ms = None;
             }
         }
     }
 
-    /// The directives are on disk, or could not be written: votes count from now on, or were never given.
+    /// Handles the outcome of a save: pending votes become valid on success, and are withdrawn on failure.
     pub fn saved(&mut self, is_saved: bool) {
         self.save_again_ms = (!is_saved).then_some(self.clock.now_ms + SAVE_AGAIN_MS);
         let voted = self.groups.values().filter(|group| !group.has_saved_vote()).map(|group| group.name.clone());
@@ -140,7 +143,7 @@ impl Sentinel {
         }
     }
 
-    /// How an election stands for this Sentinel.
+    /// Tallies the votes in this Sentinel's current election.
     pub(super) fn count_votes(&self, group: &Group) -> Count {
         let epoch = group.failover.epoch;
         let own = &self.identity.id;
@@ -168,11 +171,11 @@ impl Sentinel {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
     pub needed: usize,
-    /// All that have voted in this epoch, or a later one.
+    /// Votes cast in this epoch or a later one.
     pub given: usize,
     pub own: usize,
-    /// Of the other candidate with the most.
+    /// Votes for the strongest other candidate.
     pub best_other: usize,
-    /// Sentinels that have still to answer, and can.
+    /// Connected Sentinels that have not answered yet.
     pub open: usize,
 }

@@ -1,11 +1,11 @@
-//! Histories in which no acknowledged write may be lost, with the leader dying at every step.
+//! Simulations in which no acknowledged write may be lost, with the leader dying at every step.
 
 use super::node::Support;
 use super::world::World;
 use super::{each_seed, settle};
 use crate::keyspace::Dice;
 
-/// A group with some data, on a network that is too quick for a healthy primary to be found down.
+/// Returns a group with some data, on a network fast enough that a healthy primary is never marked down.
 fn calm_world(seed: u64, support: Support) -> World {
     let mut world = World::new(&mut Dice::new(seed));
     world.delay_ms = world.delay_ms.min(5);
@@ -51,7 +51,7 @@ fn a_hand_over_loses_nothing_whenever_its_leader_dies() {
 fn a_hand_over_succeeds_on_every_kind_of_primary() {
     for support in Support::ALL {
         let mut world = calm_world(1, support);
-        // It drops its replicas with whatever they lack.
+        // An ancient primary drops its replicas together with any writes that they lack.
         world.clients_write = support != Support::Ancient;
         world.run_for(100);
         world.ask_for_failover(0, &[]);
@@ -128,7 +128,8 @@ fn a_replica_that_is_loading_takes_over_when_it_has_finished() {
     world.assert_has(&snapshot, "after the load");
 }
 
-/// The primary stays healthy. Replicas lag, restart and sync; operators ask any Sentinel at any time; leaders die.
+/// The primary stays healthy while replicas lag, restart and sync, leaders die, and failovers are requested from any
+/// Sentinel at any time.
 #[test]
 fn no_planned_operation_loses_an_acknowledged_write() {
     each_seed(4, |seed| {

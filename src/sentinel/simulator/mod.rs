@@ -1,12 +1,13 @@
-//! Sentinels that run the code of production, over simulated nodes and a simulated network: messages are late, connections break, hosts are cut off, clocks
-//! drift, disks are full, nodes and Sentinels end and start again.
+//! Deterministic simulation of the production Sentinel code over simulated nodes and a simulated network. Messages are
+//! delayed, connections break, hosts are partitioned, clocks drift, disks fill up, and nodes and Sentinels restart.
 //!
-//! Checked in every history: one leader for each epoch, and one primary; and when everybody can talk again, all Sentinels agree on one primary that all nodes
-//! follow. Then that primary ends for good while a minority of the Sentinels is cut off, and the majority has to replace it.
+//! Every history checks that each epoch has one leader and one primary. After the faults end, all Sentinels must agree
+//! on a primary that all nodes follow. That primary is then killed while a minority of the Sentinels is partitioned,
+//! and the majority must replace it.
 //!
-//! Clients write all the time. [`losses`] has the histories in which none of their acknowledged writes may be lost.
+//! Clients write throughout. [`losses`] has the histories in which no acknowledged write may be lost.
 //!
-//! `BASALT_SENTINEL_HISTORIES` (400) is the number of histories; `BASALT_TEST_SEED` repeats one.
+//! `BASALT_SENTINEL_HISTORIES` (default 400) sets the number of histories. `BASALT_TEST_SEED` repeats one.
 
 mod losses;
 mod node;
@@ -17,9 +18,9 @@ use crate::keyspace::Dice;
 use node::Support;
 use world::{Host, World};
 
-/// How long things go wrong, in simulated milliseconds.
+/// Duration of the fault phase, in simulated milliseconds.
 const TROUBLE_MS: u64 = 12_000;
-/// How long it may take after that until all is well: an attempt that has just failed keeps others from trying for twice the timeout.
+/// Time allowed for recovery after the faults. A failed attempt delays the next one by twice the failover timeout.
 const PEACE_MS: u64 = 60_000;
 
 fn number(name: &str, default: u64) -> u64 {
@@ -30,7 +31,7 @@ fn run(seed: u64) {
     let mut dice = Dice::new(seed);
     let mut world = World::new(&mut dice);
     world.nodes.iter_mut().for_each(|node| node.support = Support::ALL[dice.below(Support::ALL.len())]);
-    // They find each other first.
+    // Let the Sentinels discover each other first.
     world.run_until(3_000);
     let mut at_ms = world.now_ms();
     let end_ms = at_ms + TROUBLE_MS;
@@ -57,7 +58,7 @@ fn settle(world: &mut World, failure: &str) {
     }
 }
 
-/// Something goes wrong, or right again.
+/// Injects or repairs a random fault.
 fn disturb(world: &mut World, dice: &mut Dice) {
     let (nodes, sentinels) = (world.nodes.len(), world.sentinels.len());
     match dice.below(16) {
@@ -85,7 +86,7 @@ fn there_is_one_primary_whatever_happens() {
     each_seed(1, run);
 }
 
-/// Runs one in `share` of the configured number of histories.
+/// Runs `1 / share` of the configured number of histories.
 fn each_seed(share: u64, run: fn(u64)) {
     if let Ok(seed) = std::env::var("BASALT_TEST_SEED") {
         return run(seed.parse().expect("a number"));
@@ -99,7 +100,7 @@ fn each_seed(share: u64, run: fn(u64)) {
     }
 }
 
-/// After a gap in a connection, each reply would be taken for that to an earlier command.
+/// If a connection lost data, each later reply would be matched to the wrong command.
 #[test]
 fn a_connection_that_outlasts_a_partition_loses_nothing() {
     let mut world = World::new(&mut Dice::new(1));

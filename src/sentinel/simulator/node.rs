@@ -3,10 +3,10 @@
 use crate::sentinel::address::Address;
 use crate::sentinel::history::History;
 
-/// A connection at its other end.
+/// Identifies a simulated connection.
 pub type ConnectionId = u64;
 
-/// What a node offers for a planned failover.
+/// The commands that a node supports for a planned failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
     Failover,
@@ -14,7 +14,7 @@ pub enum Support {
     Pause,
     /// CLIENT PAUSE is denied too.
     Nothing,
-    /// As `Nothing`, and it drops its replicas when it becomes one, like Redis before 6.2.
+    /// Like `Nothing`, and the node drops its replicas when it becomes a replica, as Redis before 6.2 does.
     Ancient,
 }
 
@@ -28,7 +28,7 @@ pub enum Upstream {
     Down,
     /// It keeps its data instead of copying a primary that has restarted empty.
     Refused,
-    /// A snapshot is on its way. The old data is still there.
+    /// A snapshot is in transit. The old data is still present.
     Syncing {
         until_ms: u64,
     },
@@ -38,7 +38,7 @@ pub enum Upstream {
         snapshot: Vec<u64>,
         history: History,
     },
-    /// The history of the primary when the link came up.
+    /// Connected. `id` is the primary's replication ID when the link came up.
     Up {
         id: String,
     },
@@ -58,13 +58,13 @@ pub struct Node {
     pub support: Support,
     /// Basalt refuses to copy a primary that has restarted empty; Redis does not.
     pub guards_data: bool,
-    /// Whom it follows, and whom its configuration file names.
+    /// The node's current primary. `saved_primary` is the one in its configuration file.
     pub primary: Option<Address>,
     pub saved_primary: Option<Address>,
     pub upstream: Upstream,
-    /// It was told to follow its primary, and copies whatever that has.
+    /// The node was explicitly pointed at its primary, so it copies that primary even if it is empty.
     pub obeys: bool,
-    /// Its link is up, but nothing arrives until then.
+    /// No data arrives before this time, although the link is up.
     pub lags_until_ms: u64,
     pub data: Vec<u64>,
     id: String,
@@ -82,7 +82,7 @@ pub struct Node {
     histories: u64,
 }
 
-/// What a command leads to.
+/// The effects of a command.
 #[derive(Default)]
 pub struct Outcome {
     pub reply: String,
@@ -190,7 +190,7 @@ impl Node {
         self.primary = primary;
     }
 
-    /// Ends its FAILOVER as a primary.
+    /// Aborts the node's FAILOVER and makes it a primary again.
     pub fn abort_hand_over(&mut self) {
         self.hand_over = None;
         self.follow(None);

@@ -1,4 +1,4 @@
-//! What simulated nodes do among themselves: streams, full syncs, and the FAILOVER command.
+//! Replication between simulated nodes: streams, full syncs, and the FAILOVER command.
 
 use super::node::{Node, Support, Upstream};
 use crate::sentinel::address::Address;
@@ -9,7 +9,7 @@ const LOAD_MS: u64 = 1500;
 /// The nodes at one moment, and the network between them.
 pub struct Replication<'a> {
     pub nodes: &'a mut [Node],
-    /// By node: it is cut off.
+    /// Whether each node is partitioned.
     pub is_cut: Vec<bool>,
     /// How long a snapshot takes to arrive.
     pub sync_ms: u64,

@@ -1,4 +1,4 @@
-//! The network between simulated Sentinels and nodes, and the time.
+//! The simulated network and clock that connect Sentinels and nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,14 +27,14 @@ pub enum Host {
 pub struct Watcher {
     machine: Sentinel,
     runs: bool,
-    /// What is on its disk, which may take nothing more.
+    /// The directives on its simulated disk.
     saved: Vec<String>,
     is_disk_full: bool,
-    /// Its clock runs by so many thousandths faster or slower, and began at another time.
+    /// Clock drift in parts per thousand. The clock counts from `began_ms`.
     drift: i64,
     began_ms: u64,
     connections: BTreeMap<(LinkId, Line), ConnectionId>,
-    /// When it is woken next.
+    /// Time of its next wake-up.
     wakes_ms: Option<u64>,
 }
 
@@ -76,28 +76,28 @@ pub struct World {
     /// How long a snapshot takes to arrive.
     pub sync_ms: u64,
     pub clients_write: bool,
-    /// By Sentinel: the node to which the client of that Sentinel is connected.
+    /// For each Sentinel, the node to which that Sentinel's client is connected.
     clients: Vec<Option<usize>>,
     pub acknowledged: Vec<u64>,
-    /// After how many more commands of a failover the Sentinel that sends them dies.
+    /// Number of further failover commands after which the Sentinel that sends them dies.
     pub leader_dies_in: Option<u32>,
-    /// How often a Sentinel has found the primary down.
+    /// Number of times a Sentinel has marked the primary down.
     pub primary_downs: usize,
-    /// By time, then in the order in which they were thought of.
+    /// Scheduled events, ordered by time and then by insertion.
     happenings: BTreeMap<(u64, u64), WorldEvent>,
     next: u64,
     connections: BTreeMap<ConnectionId, Connection>,
-    /// When the last message of each connection arrives, in each direction: they stay in order.
+    /// Arrival time of the last message per connection and direction, which keeps messages in order.
     arrivals: BTreeMap<(ConnectionId, bool), u64>,
-    /// Connections that have ended at the peer, which the Sentinel has still to notice.
+    /// Connections that the peer has closed, which the Sentinel has not noticed yet.
     closed: BTreeSet<ConnectionId>,
     cut: BTreeSet<Host>,
-    /// What was sent to or from a host that is cut off, in order. TCP sends it again: a connection that lasts has no gaps.
+    /// Data sent to or from a partitioned host, in order. TCP retransmits it, so a surviving connection has no gaps.
     held: Vec<(ConnectionId, bool, Vec<u8>)>,
     quorum: usize,
-    /// What the Sentinels have published, for the report of a failure.
+    /// Events that the Sentinels have published, for failure reports.
     events: Vec<String>,
-    /// Who was elected in an epoch, and whom it made the primary.
+    /// The leader of each epoch. `primaries` has the primary of each epoch.
     leaders: BTreeMap<u64, usize>,
     primaries: BTreeMap<u64, Address>,
 }
@@ -114,7 +114,7 @@ fn host_at(address: &Address) -> Option<Host> {
     Some(if address.port == 26379 { Host::Sentinel(number) } else { Host::Node(number) })
 }
 
-/// Whether a leader sends this as a step of its failover, and not all the time.
+/// Returns whether the action is a command that a leader sends as a step of its failover.
 fn is_step(action: &Action) -> bool {
     let Action::Send { bytes, .. } = action else { return false };
     let command = bytes.split(|byte| *byte == b'\n').nth(2).unwrap_or_default().trim_ascii_end();
@@ -202,14 +202,14 @@ impl World {
         self.now_ms
     }
 
-    /// What the clock of a Sentinel says.
+    /// Returns the time on a Sentinel's own clock.
     fn clock(&self, sentinel: usize) -> u64 {
         let watcher = &self.sentinels[sentinel];
         let passed = (self.now_ms - watcher.began_ms) as i64;
         (passed + passed * watcher.drift / 1000) as u64
     }
 
-    // Trouble
+    // Faults
 
     pub fn primary(&self) -> Option<usize> {
         self.nodes.iter().position(|node| node.runs && node.primary.is_none())
@@ -233,7 +233,7 @@ impl World {
         self.start_node(number);
     }
 
-    /// Nothing reaches a replica from its primary for `ms`, though the link stays up.
+    /// Stalls a replica's replication stream for `ms`, while the link stays up.
     pub fn lag(&mut self, number: usize, ms: u64) {
         self.nodes[number].lags_until_ms = self.now_ms + ms;
     }
@@ -246,7 +246,7 @@ impl World {
         node.hand_over.is_none() && node.saved_primary.is_some() && self.nodes.iter().any(is_source)
     }
 
-    /// What it has sent still arrives.
+    /// Kills a Sentinel. Messages that it has already sent still arrive.
     fn end_sentinel(&mut self, number: usize) {
         self.sentinels[number].runs = false;
         let to_it = self.connections.iter().filter(|(_, connection)| connection.to == Host::Sentinel(number));
@@ -271,7 +271,7 @@ impl World {
         self.after(number);
     }
 
-    /// Nothing goes to that host or comes from there until all are joined. What was sent on a connection that has ended by then is lost.
+    /// Partitions a host until `join_all`. Data sent on a connection that has ended by then is lost.
     pub fn cut_off(&mut self, host: Host) {
         self.cut.insert(host);
     }
@@ -313,8 +313,8 @@ impl World {
     pub fn run_until(&mut self, until_ms: u64) {
         while let Some(next) = self.happenings.first_entry().filter(|next| next.key().0 <= until_ms) {
             self.now_ms = next.key().0;
-            let happening = next.remove();
-            self.happen(happening);
+            let world_event = next.remove();
+            self.happen(world_event);
         }
         self.now_ms = until_ms;
     }
@@ -323,8 +323,8 @@ impl World {
         self.run_until(self.now_ms + ms);
     }
 
-    fn schedule(&mut self, at_ms: u64, happening: WorldEvent) {
-        self.happenings.insert((at_ms, self.next), happening);
+    fn schedule(&mut self, at_ms: u64, world_event: WorldEvent) {
+        self.happenings.insert((at_ms, self.next), world_event);
         self.next += 1;
     }
 
@@ -333,7 +333,7 @@ impl World {
         (self.dice.below(self.delay_ms + 1) * slow) as u64
     }
 
-    /// Sends something over a connection, in order.
+    /// Sends bytes over a connection, preserving order.
     fn transmit(&mut self, connection: ConnectionId, to_peer: bool, bytes: Vec<u8>) {
         let Some(of) = self.connections.get(&connection) else { return };
         if self.cut.contains(&of.to) || self.cut.contains(&Host::Sentinel(of.sentinel)) {
@@ -343,11 +343,11 @@ impl World {
         let arrival = self.arrivals.entry((connection, to_peer)).or_default();
         *arrival = at_ms.max(*arrival);
         let at_ms = *arrival;
-        let happening = match to_peer {
+        let world_event = match to_peer {
             true => WorldEvent::ToPeer { connection, bytes },
             false => WorldEvent::ToSentinel { connection, bytes },
         };
-        self.schedule(at_ms, happening);
+        self.schedule(at_ms, world_event);
     }
 
     fn fail(&mut self, connection: ConnectionId, refused: bool) {
@@ -356,8 +356,8 @@ impl World {
         self.schedule(at_ms, WorldEvent::Failed { connection, refused });
     }
 
-    fn happen(&mut self, happening: WorldEvent) {
-        match happening {
+    fn happen(&mut self, world_event: WorldEvent) {
+        match world_event {
             WorldEvent::Connected(connection) => {
                 let Some(of) = self.connections.get_mut(&connection) else { return };
                 of.is_up = true;
@@ -379,7 +379,7 @@ impl World {
             }
             WorldEvent::Step => self.step(),
             WorldEvent::Wake { sentinel } => {
-                // Otherwise it was to be woken earlier, and has been.
+                // Ignore a wake-up that an earlier one has superseded.
                 if self.sentinels[sentinel].wakes_ms.take_if(|at_ms| *at_ms == self.now_ms).is_some() {
                     self.tell(sentinel, Event::Woken);
                 }
@@ -414,7 +414,7 @@ impl World {
         }
     }
 
-    /// Does what a Sentinel wants done, and checks what it thinks.
+    /// Carries out a Sentinel's pending actions, and checks the invariants on its state.
     fn after(&mut self, number: usize) {
         let watcher = &mut self.sentinels[number];
         watcher.save();
@@ -484,7 +484,7 @@ impl World {
         }
     }
 
-    /// Commands have come to a node or to another Sentinel.
+    /// Delivers a command to a node or to another Sentinel.
     fn arrive(&mut self, id: ConnectionId, bytes: &[u8]) {
         let Some(connection) = self.connections.get(&id) else { return };
         let mut parser = Parser::default();
@@ -558,7 +558,8 @@ impl World {
         self.schedule(self.now_ms + STEP_MS, WorldEvent::Step);
     }
 
-    /// A client keeps its connection until it is closed or refuses a write. Then it asks its Sentinel again.
+    /// Sends a write. A client keeps its connection until it is closed or a write is refused, and then asks its
+    /// Sentinel for the primary again.
     fn write(&mut self, client: usize) {
         let watcher = &self.sentinels[client];
         let named = &watcher.machine.groups[GROUP].current().address;
@@ -577,13 +578,13 @@ impl World {
         self.clients.iter_mut().filter(|to| **to == Some(number)).for_each(|to| *to = None);
     }
 
-    // What must hold
+    // Invariants
 
-    /// The primary has all of these writes.
+    /// Asserts that the primary has all of these writes.
     #[track_caller]
     pub fn assert_has(&self, writes: &[u64], context: &str) {
         let data = self.primary().map_or(&[][..], |number| &self.nodes[number].data);
-        // A write is the time at which it was made, so the data is sorted.
+        // Each write is its own timestamp, so the data is sorted.
         let lost: Vec<&u64> = writes.iter().filter(|write| data.binary_search(write).is_err()).collect();
         assert!(!writes.is_empty() && lost.is_empty(), "{context}: lost {lost:?}\n{}", self.describe());
     }
@@ -594,7 +595,7 @@ impl World {
         assert!(other.is_none_or(|other| other == number), "two leaders of epoch {epoch}\n{}", self.describe());
     }
 
-    /// All who know an epoch know the same primary of it.
+    /// Asserts that all Sentinels with the same configuration epoch have the same primary.
     fn check_primary(&mut self, number: usize) {
         let group = &self.sentinels[number].machine.groups[GROUP];
         let address = &group.current().address;
@@ -602,7 +603,8 @@ impl World {
         assert!(known == address, "two primaries of epoch {}\n{}", group.config_epoch, self.describe());
     }
 
-    /// Whether all that are not cut off know all nodes, and agree on a running primary that the running nodes follow.
+    /// Returns whether all connected Sentinels know all nodes, and agree on a running primary that the running nodes
+    /// follow.
     pub fn is_well(&self) -> bool {
         let is_joined = |number: &usize| self.sentinels[*number].runs && !self.cut.contains(&Host::Sentinel(*number));
         let joined = || (0..self.sentinels.len()).filter(is_joined);
@@ -617,7 +619,7 @@ impl World {
             })
     }
 
-    /// The most commands that wait for their replies on one connection.
+    /// Returns the largest number of pending requests on any link.
     pub fn most_unanswered(&self) -> usize {
         let links = self.sentinels.iter().flat_map(|watcher| watcher.machine.links.values());
         links.map(|link| link.asked.len()).max().unwrap_or(0)

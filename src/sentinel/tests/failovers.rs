@@ -1,15 +1,15 @@
-//! Single steps of failovers: the ranking, planned failovers, restarts of the primary, and Redis Sentinels as peers.
+//! Unit tests of failovers: replica ranking, planned failovers, restarts of the primary, and Redis Sentinels as peers.
 
 use super::*;
 
 const SECOND: LinkId = 2;
 
-/// A Sentinel over scripted nodes. Link `n` leads to the node at 10.0.0.`n + 1`.
+/// A Sentinel with scripted nodes. Link `n` leads to the node at 10.0.0.`n + 1`.
 struct Bench {
     sentinel: Sentinel,
-    /// The INFO of each node. One that is empty is never answered.
+    /// The INFO reply of each node. A node with an empty string never answers.
     infos: Vec<String>,
-    /// Commands that begin with the first text get the second as an error.
+    /// Pairs of a command prefix and the error that matching commands receive.
     errors: Vec<(&'static str, &'static str)>,
     /// Every command with its link, in order.
     sent: Vec<(LinkId, String)>,
@@ -21,7 +21,7 @@ fn primary(id: &str, offset: u64) -> String {
     format!("role:master\r\nmaster_replid:{id}\r\nmaster_repl_offset:{offset}\r\n")
 }
 
-/// A node that was promoted at `branch` of the history "a".
+/// Returns the INFO of a node that was promoted at offset `branch` of history "a".
 fn promoted(branch: u64, offset: u64) -> String {
     primary("b", offset) + &format!("master_replid2:a\r\nsecond_repl_offset:{}\r\n", branch + 1)
 }
@@ -110,12 +110,12 @@ impl Bench {
         self.sentinel.handle(connected(PRIMARY, Line::Commands), self.now_ms);
     }
 
-    /// The node that was told to be the primary.
+    /// Returns the node that was sent SLAVEOF NO ONE.
     fn chosen(&self) -> Option<LinkId> {
         self.sent.iter().find(|(_, line)| line == "SLAVEOF NO ONE").map(|(link, _)| *link)
     }
 
-    /// The commands to a node that change something.
+    /// Returns the state-changing commands that were sent to a node.
     fn orders(&self, to: LinkId) -> Vec<&str> {
         let is_order = |line: &&str| ["FAILOVER", "SLAVEOF", "PAUSE"].iter().any(|word| line.contains(word));
         self.sent.iter().filter(|(link, _)| *link == to).map(|(_, line)| line.as_str()).filter(is_order).collect()
@@ -191,7 +191,7 @@ fn a_primary_that_stays_busy_is_told_to_end_its_script() {
 
 // Planned failovers
 
-/// A hand-over that the primary has accepted.
+/// Sets up a hand-over that the primary has accepted.
 fn delegated(replica_offset: u64) -> Bench {
     let mut bench = Bench::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
     bench.fail_over("");
@@ -237,7 +237,7 @@ fn a_primary_that_refuses_failover_is_paused_and_fenced_before_the_promotion() {
         bench.sentinel.handle(Event::Woken, bench.now_ms);
         bench.answer_one();
     }
-    // A write has got in, as after another client's CLIENT UNPAUSE.
+    // A write has slipped through, as it could after another client's CLIENT UNPAUSE.
     bench.infos[0] = replica_of("10.0.0.1", "a", 110);
     bench.pass(1000);
     assert_eq!((&bench.orders(PRIMARY)[2..], bench.chosen()), (&["SLAVEOF 10.0.0.1 6379"][..], None));
@@ -249,7 +249,7 @@ fn a_primary_that_refuses_failover_is_paused_and_fenced_before_the_promotion() {
     assert_eq!(bench.orders(PRIMARY)[3..], ["SLAVEOF 10.0.0.2 6379", "CLIENT UNPAUSE"]);
 }
 
-/// The primary allows nothing but the fence, and then reports `info`.
+/// Sets up a hand-over in which the primary accepts only the fence, and then reports `info`.
 fn fenced(replica_offset: u64, info: &str) -> Bench {
     let mut bench = Bench::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
     bench.errors.extend([("FAILOVER", "NOPERM"), ("CLIENT PAUSE", "NOPERM")]);

@@ -1,4 +1,4 @@
-//! Single steps of a Sentinel that watches one primary.
+//! Unit tests of a Sentinel that monitors one primary.
 
 mod failovers;
 
@@ -18,14 +18,14 @@ enum Disk {
     IsFull,
 }
 
-/// What a driver does before anything leaves.
+/// Saves the state, as the driver does before it sends anything.
 fn save(sentinel: &mut Sentinel, disk: Disk) {
     while sentinel.take_unsaved() {
         sentinel.saved(disk == Disk::Works);
     }
 }
 
-/// The reply to a client's command.
+/// Runs a client command and returns its reply.
 fn command(sentinel: &mut Sentinel, command: &str, now_ms: u64, disk: Disk) -> String {
     let mut args = OwnedArgs::default();
     command.split(' ').for_each(|word| args.push(word.as_bytes()));
@@ -37,7 +37,7 @@ fn command(sentinel: &mut Sentinel, command: &str, now_ms: u64, disk: Disk) -> S
     String::from_utf8(out.to_vec()).expect("text")
 }
 
-/// It has asked for both connections to the primary.
+/// Returns a Sentinel that has requested both connections to the primary.
 fn watching(more: &[&str]) -> Sentinel {
     let mut sentinel = Sentinel::new(1, 0);
     let lines = ["monitor group 10.0.0.1 6379 1"].iter().chain(more);
@@ -47,7 +47,7 @@ fn watching(more: &[&str]) -> Sentinel {
     sentinel
 }
 
-/// The connections that it asks for when this happens.
+/// Handles an event and returns the connections that the Sentinel requests.
 fn opened(sentinel: &mut Sentinel, event: Event<'_>, now_ms: u64) -> Vec<Line> {
     sentinel.handle(event, now_ms);
     let line = |action| if let Action::Connect { line, .. } = action { Some(line) } else { None };
@@ -58,7 +58,7 @@ fn connected(link: LinkId, line: Line) -> Event<'static> {
     Event::Connected { link, line, own_ip: None, peer_ip: None }
 }
 
-/// The first words of all commands to a node, when it answers to all that it was asked.
+/// Answers all pending requests on a link. Returns the first word of each command sent to the node.
 fn answer(sentinel: &mut Sentinel, link: LinkId, info: &str, now_ms: u64) -> Vec<String> {
     let mut words = Vec::new();
     for asked in sentinel.links[&link].asked.clone() {
@@ -94,7 +94,7 @@ fn a_connection_of_no_use_is_not_made_anew_at_once() {
     opened(&mut sentinel, connected(PRIMARY, Line::Commands), 101);
     answer(&mut sentinel, PRIMARY, "", 102);
     assert_eq!(opened(&mut sentinel, lost(), 200), [Line::Commands]);
-    // Nor one that ends with its first answers.
+    // The same applies to a connection that ends right after its first replies.
     opened(&mut sentinel, connected(PRIMARY, Line::Commands), 201);
     answer(&mut sentinel, PRIMARY, "", 202);
     assert_eq!(opened(&mut sentinel, lost(), 203), []);
@@ -124,7 +124,7 @@ fn the_first_ping_is_called_as_the_node_calls_it() {
     assert!(!actions.contains(&send(PRIMARY, Line::Commands, &["PING"])));
 }
 
-/// All Sentinels find it at about the same time: one that waits for its turn may find it right.
+/// All Sentinels notice a misconfigured node at about the same time, so it may be fixed before this one's turn.
 #[test]
 fn a_second_look_comes_before_a_node_is_put_right() {
     const PLACE: &str = "10.0.0.2:6379";
@@ -148,7 +148,7 @@ fn a_second_look_comes_before_a_node_is_put_right() {
     }
 }
 
-/// Asks for the vote in an epoch: to whom it has gone.
+/// Requests a vote in an epoch. Returns the ID that received the vote.
 fn vote(sentinel: &mut Sentinel, primary: &str, epoch: u64, candidate: &str, disk: Disk) -> String {
     let words = format!("SENTINEL IS-MASTER-DOWN-BY-ADDR {primary} 6379 {epoch} {candidate}");
     command(sentinel, &words, 1, disk).lines().nth(3).expect("an ID").to_owned()
@@ -217,7 +217,7 @@ fn groups_that_fail_together_are_led_together() {
     assert_eq!(led, 2);
 }
 
-/// A link of nobody would be kept up for ever.
+/// Asserts that every link has a user. An orphaned link would stay connected forever.
 #[track_caller]
 fn assert_links_are_used(sentinel: &mut Sentinel) {
     let of = |group: &mut Box<Group>| group.instances().map(|instance| instance.link).collect::<Vec<_>>();
@@ -241,7 +241,7 @@ fn a_node_with_two_addresses_is_one() {
     let lines = places.map(|place| format!("known-replica group {place} 6379"));
     let mut sentinel = watching(&lines.each_ref().map(String::as_str));
     let id = |number: u8| format!("run_id:{number:040}\r\n");
-    // The second and the third are one, and the fourth is the primary.
+    // The second and third addresses are the same node, and the fourth is the primary.
     for (link, number) in [(1, 1), (2, 2), (3, 2), (4, 0)] {
         sentinel.handle(connected(link, Line::Commands), 1);
         answer(&mut sentinel, link, &(id(number) + "role:slave\r\n"), 2);
@@ -249,12 +249,12 @@ fn a_node_with_two_addresses_is_one() {
     sentinel.handle(connected(PRIMARY, Line::Commands), 3);
     let named = "role:master\r\nslave0:ip=10.0.0.3,port=6379,state=online\r\n";
     answer(&mut sentinel, PRIMARY, &(id(0) + named), 4);
-    // One that is not connected at the time is still known.
+    // A replica that is currently disconnected stays known.
     assert_eq!(sentinel.groups["group"].replicas.keys().collect::<Vec<_>>(), ["10.0.0.2:6379", "10.0.0.3:6379"]);
     assert_links_are_used(&mut sentinel);
 }
 
-/// Also when it is woken only when it wants to be, and nothing else happens.
+/// This must hold even if the only events are the wake-ups that the Sentinel requests.
 #[test]
 fn a_primary_is_pinged_several_times_before_it_can_be_down() {
     let mut sentinel = watching(&["down-after-milliseconds group 1000"]);
@@ -271,7 +271,7 @@ fn a_primary_is_pinged_several_times_before_it_can_be_down() {
     }
 }
 
-/// The commands that have been sent to an instance, each as a line.
+/// Returns the commands sent to an instance, one line each.
 fn sent(sentinel: &mut Sentinel, to: LinkId) -> Vec<String> {
     let line = |action| match action {
         Action::Send { link, bytes, .. } if link == to => {
@@ -295,7 +295,8 @@ fn votes_are_asked_for_in_the_epoch_of_the_election() {
     assert!(sent.contains(&format!("SENTINEL is-master-down-by-addr 10.0.0.1 6379 1 {OWN_ID}")), "{sent:?}");
 }
 
-/// It has heard from the primary and from a replica, which it knows by a name, and the primary by its address.
+/// Returns a Sentinel with reports from the primary and one replica. The Sentinel knows the replica by name, while the
+/// primary lists it by IP address.
 fn with_replica(more: &[&str]) -> Sentinel {
     let mut sentinel = watching(&[&["known-replica group cache-2 6379", "announce-ip 10.0.1.9"], more].concat());
     sentinel.handle(Event::Resolved { name: "cache-2", ip: [10, 0, 0, 2].into() }, 1);
@@ -404,7 +405,7 @@ fn what_is_saved_loads_after_host_names_were_switched_off() {
     assert_eq!(Sentinel::new(1, 0).load(&sentinel.directives().iter().map(words).collect::<Vec<_>>()), Ok(()));
 }
 
-/// A second failover, of which no word has come yet, may have promoted it again.
+/// A second failover, not yet announced to this Sentinel, may have promoted the old primary again.
 #[test]
 fn an_old_primary_is_not_demoted_on_what_was_known_before_the_switch() {
     let mut sentinel = with_replica(&[]);
@@ -452,7 +453,8 @@ fn a_primary_that_follows_a_dead_node_is_promoted_if_no_replica_can_be() {
     }
 }
 
-/// Its links `REPLICA` and `REPLICA + 1` are to cache-2 and cache-3, of which the first was last seen at the other's address.
+/// Returns a Sentinel whose links `REPLICA` and `REPLICA + 1` lead to cache-2 and cache-3. The last known address of
+/// cache-2 is the one that cache-3 has.
 fn with_inherited_address() -> Sentinel {
     let mut sentinel = watching(&[
         "resolve-hostnames yes",
