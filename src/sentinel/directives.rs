@@ -263,35 +263,35 @@ impl Sentinel {
         let host = |address: &Address| self.names.shown(address);
         // A primary that was given by its name is saved by its name, so that it is looked up again after a restart.
         lines.push(format!("monitor {name} {} {} {}", current.host, current.port, settings.quorum));
-        let mut say = |directive: &str, value: Option<String>| {
+        let mut emit = |directive: &str, value: Option<String>| {
             lines.extend(value.map(|value| format!("{directive} {name} {value}")));
         };
         let unless = |value: u64, default: u64| (value != default).then(|| value.to_string());
         let word = |value: &Option<String>| value.as_deref().map(quoted);
-        say("down-after-milliseconds", unless(settings.down_after_ms, down_after_ms));
-        say("refused-after-milliseconds", settings.refused_after_ms.map(|ms| ms.to_string()));
-        say("failover-timeout", unless(settings.failover_timeout_ms, timeout_ms));
-        say("parallel-syncs", unless(settings.parallel_syncs.into(), 1));
-        say("notification-script", word(&settings.notification_script));
-        say("client-reconfig-script", word(&settings.client_reconfig_script));
-        say("auth-pass", word(&settings.auth_pass));
-        say("auth-user", word(&settings.auth_user));
-        say("master-reboot-down-after-period", unless(settings.reboot_down_after_ms, 0));
-        say("config-epoch", Some(group.config_epoch.to_string()));
-        say("leader-epoch", Some(group.vote_epoch.to_string()));
+        emit("down-after-milliseconds", unless(settings.down_after_ms, down_after_ms));
+        emit("refused-after-milliseconds", settings.refused_after_ms.map(|ms| ms.to_string()));
+        emit("failover-timeout", unless(settings.failover_timeout_ms, timeout_ms));
+        emit("parallel-syncs", unless(settings.parallel_syncs.into(), 1));
+        emit("notification-script", word(&settings.notification_script));
+        emit("client-reconfig-script", word(&settings.client_reconfig_script));
+        emit("auth-pass", word(&settings.auth_pass));
+        emit("auth-user", word(&settings.auth_user));
+        emit("master-reboot-down-after-period", unless(settings.reboot_down_after_ms, 0));
+        emit("config-epoch", Some(group.config_epoch.to_string()));
+        emit("leader-epoch", Some(group.vote_epoch.to_string()));
         for replica in group.replicas.values() {
             // While the promoted replica is saved as the primary, the old primary is saved in its place as a replica.
             let is_current = self.names.same(&replica.address, current);
             let address = if is_current { &group.primary.address } else { &replica.address };
-            say("known-replica", Some(format!("{} {}", host(address), address.port)));
+            emit("known-replica", Some(format!("{} {}", host(address), address.port)));
         }
         for sentinel in group.sentinels.values() {
             let Instance { address, name: id, .. } = sentinel;
-            say("known-sentinel", Some(format!("{} {} {id}", host(address), address.port)));
+            emit("known-sentinel", Some(format!("{} {} {id}", host(address), address.port)));
         }
         for (old, new) in &settings.renamed {
             let [old, new] = [old, new].map(|word| quoted(word));
-            say("rename-command", Some(format!("{old} {new}")));
+            emit("rename-command", Some(format!("{old} {new}")));
         }
     }
 }

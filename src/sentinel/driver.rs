@@ -75,7 +75,7 @@ pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     let mut machine = Sentinel::new(random_u64(), 0);
     machine.load(&directives).map_err(|(index, error)| match line(&directives[index]) {
         Some(line) => line.error(error).to_string(),
-        None => format!("What was saved has a line 'sentinel {} ...': {error}", directives[index][0]),
+        None => format!("Invalid line 'sentinel {} ...' in the saved state: {error}", directives[index][0]),
     })?;
     machine.log_level = config.loglevel;
     let identity = &mut machine.identity;
@@ -119,7 +119,7 @@ impl Service for Watcher {
         match message {
             Message::Stop => self.stop = true,
             Message::Control(control) => self.on_control(io, *control),
-            _ => error!("A Sentinel got a message that is for a node."),
+            _ => error!("Sentinel received a message intended for a data node."),
         }
     }
 
@@ -229,7 +229,7 @@ impl Watcher {
                 Action::RunScript { job, words } => self.run_script(job, &words),
                 Action::KillScript { job } => {
                     if let Some(Err(error)) = self.scripts.get_mut(&job).map(Child::kill) {
-                        warn!("A script that has run too long cannot be ended: {error}");
+                        warn!("Failed to kill a script that timed out: {error}");
                     }
                 }
                 Action::Crash => std::process::exit(CRASHED),
@@ -303,7 +303,7 @@ impl Watcher {
                     return;
                 }
                 Err(reply::NoReply) => {
-                    warn!("Something that is no reply came from a monitored instance: the connection is closed.");
+                    warn!("Invalid reply from a monitored instance: closing the connection.");
                     return self.on_lost(io, socket, None);
                 }
             }
@@ -369,7 +369,7 @@ impl Watcher {
                 false
             }
             Err(error) => {
-                warn!("The end of a script cannot be learnt: {error}");
+                warn!("Failed to get the exit status of a script: {error}");
                 ended.push((*job, NOT_STARTED, 0));
                 false
             }
@@ -399,7 +399,7 @@ impl Watcher {
             Control::Kill { answer, .. } => answer.send(io, 0),
             Control::ShutDown { .. } => self.end_process(io),
             Control::AbortShutdown(answer) => answer.send(io, false),
-            _ => error!("A Sentinel was asked for something that only nodes do."),
+            _ => error!("Sentinel received a request that only data nodes handle."),
         }
     }
 

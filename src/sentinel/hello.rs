@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn what_redis_sends() {
         let text = "127.0.0.1,26379,00000000000000000000000000000000000000aa,5,mymaster,127.0.0.1,6379,4";
-        let hello = Hello::parse(text).expect("is one");
+        let hello = Hello::parse(text).expect("a valid hello");
         assert_eq!((hello.epoch, hello.config_epoch, hello.group.as_str()), (5, 4, "mymaster"));
         assert_eq!(hello.text(), text);
     }

@@ -41,11 +41,11 @@ pub struct Report {
     pub is_loading: bool,
     /// The node is a replica that accepts writes.
     pub is_writable: bool,
-    /// A full sync is under way.
+    /// A full sync is in progress.
     pub is_syncing: bool,
     /// The replica keeps its data instead of copying a primary that has restarted empty.
     pub refuses_sync: bool,
-    /// The node's own FAILOVER command is under way.
+    /// The node's own FAILOVER command is in progress.
     pub is_failing_over: bool,
     /// `None` if the report has no keyspace section.
     pub has_keys: Option<bool>,

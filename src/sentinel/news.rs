@@ -522,13 +522,13 @@ impl Sentinel {
 }
 
 fn link_mut(machine: &mut Sentinel, id: LinkId) -> &mut super::link::Link {
-    machine.links.get_mut(&id).expect("a link that has just answered")
+    machine.links.get_mut(&id).expect("the link has just replied")
 }
 
 /// Returns the named replica, or the primary if `name` is `None`.
 fn node<'a>(group: &'a mut Group, name: Option<&str>) -> &'a mut Instance {
     match name {
-        Some(name) => group.replicas.get_mut(name).expect("asked for by its name"),
+        Some(name) => group.replicas.get_mut(name).expect("the caller checked that the replica exists"),
         None => &mut group.primary,
     }
 }

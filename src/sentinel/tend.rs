@@ -142,7 +142,7 @@ impl Sentinel {
     /// Forgets the address of a link's host name, and makes the link reconnect.
     pub(super) fn look_up_again(&mut self, id: LinkId) {
         let Some(link) = self.links.get(&id) else { return };
-        warn!("The address of {} belongs to another host name as well: looking it up again", link.address.host);
+        warn!("Another host name has the same address as {}: resolving it again", link.address.host);
         self.names.forget(&link.address.host);
         self.close(id, Line::Commands);
         self.close(id, Line::Hellos);
@@ -381,8 +381,8 @@ impl Sentinel {
             let now_ms = self.clock.now_ms;
             let instance = match kind {
                 Kind::Primary => &mut group.primary,
-                Kind::Replica => group.replicas.get_mut(&name).expect("it was there"),
-                Kind::Sentinel => group.sentinels.get_mut(&name).expect("it was there"),
+                Kind::Replica => group.replicas.get_mut(&name).expect("the instance was listed above"),
+                Kind::Sentinel => group.sentinels.get_mut(&name).expect("the instance was listed above"),
             };
             instance.down_since = is_down.then_some(now_ms);
             if let Some(link) = self.links.get_mut(&instance.link) {

@@ -45,7 +45,7 @@ fn run(seed: u64) {
 
     let sentinels = world.sentinels.len();
     (0..dice.below(sentinels.div_ceil(2))).for_each(|number| world.cut_off(Host::Sentinel(number)));
-    world.end_node(world.primary().expect("all is well"));
+    world.end_node(world.primary().expect("the group has converged"));
     settle(&mut world, "no failover by the majority");
 }
 

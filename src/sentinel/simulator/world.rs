@@ -182,7 +182,7 @@ impl World {
     fn make_sentinel(&mut self, saved: Vec<String>) -> Watcher {
         let mut machine = Sentinel::new(self.dice.below(usize::MAX) as u64, 0);
         let words = |line: &String| line.split(' ').skip(1).map(str::to_owned).collect();
-        machine.load(&saved.iter().map(words).collect::<Vec<_>>()).expect("it has written that itself");
+        machine.load(&saved.iter().map(words).collect::<Vec<_>>()).expect("saved directives load");
         machine.identity.port = 26379;
         machine.start();
         machine.handle(Event::Woken, 0);

@@ -330,7 +330,7 @@ fn only_a_coordinated_failover_needs_votes_and_others_take_an_epoch_of_their_own
     };
     assert_eq!(alone(OWN_ID, OTHER_ID, "SENTINEL FAILOVER group COORDINATED"), None);
     // Both draw the same random numbers.
-    let planned = |own, other| alone(own, other, "SENTINEL FAILOVER group").expect("it goes on");
+    let planned = |own, other| alone(own, other, "SENTINEL FAILOVER group").expect("the failover proceeds");
     assert_ne!(planned(OWN_ID, OTHER_ID), planned(OTHER_ID, OWN_ID));
 }
 

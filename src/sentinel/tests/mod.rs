@@ -30,7 +30,8 @@ fn command(sentinel: &mut Sentinel, command: &str, now_ms: u64, disk: Disk) -> S
     let mut args = OwnedArgs::default();
     command.split(' ').for_each(|word| args.push(word.as_bytes()));
     let mut out = Out::default();
-    let answered = sentinel.command(&args.args(), now_ms, &mut Writer::new(&mut out, Proto::Resp2)).expect("is right");
+    let answered =
+        sentinel.command(&args.args(), now_ms, &mut Writer::new(&mut out, Proto::Resp2)).expect("a valid command");
     save(sentinel, disk);
     let is_saved = disk == Disk::Works;
     sentinel.answer(answered, is_saved, &mut Writer::new(&mut out, Proto::Resp2)).expect("a reply");
@@ -42,7 +43,7 @@ fn watching(more: &[&str]) -> Sentinel {
     let mut sentinel = Sentinel::new(1, 0);
     let lines = ["monitor group 10.0.0.1 6379 1"].iter().chain(more);
     let words = |line: &&str| line.split(' ').map(str::to_owned).collect();
-    sentinel.load(&lines.map(words).collect::<Vec<_>>()).expect("they are right");
+    sentinel.load(&lines.map(words).collect::<Vec<_>>()).expect("valid directives");
     assert_eq!(opened(&mut sentinel, Event::Woken, 0)[..2], [Line::Commands, Line::Hellos]);
     sentinel
 }
@@ -428,8 +429,8 @@ fn nobody_is_told_to_follow_a_primary_whose_connection_is_lost() {
         if now_ms == 5000 {
             sentinel.handle(Event::Lost { link: PRIMARY, line: Line::Commands, refused: false }, now_ms);
         }
-        let told = answer(&mut sentinel, REPLICA, "role:master\r\n", now_ms);
-        assert!(!told.iter().any(|word| word == "SLAVEOF"), "at {now_ms} ms");
+        let commands = answer(&mut sentinel, REPLICA, "role:master\r\n", now_ms);
+        assert!(!commands.iter().any(|word| word == "SLAVEOF"), "at {now_ms} ms");
     }
 }
 
