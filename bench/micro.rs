@@ -1,10 +1,10 @@
-//! What the parts of the hot path cost, each for itself: `cargo bench --bench micro [FILTER]`.
+//! Microbenchmarks of the parts of the hot path: `cargo bench --bench micro [FILTER]`.
 //!
-//! - `parse`: requests from bytes to arguments
-//! - `keyspace`: look-up, overwriting and insertion among a million keys, in random order
-//! - `command`: a request from bytes to its reply: parser, command table, handler, keyspace, writer; all but the socket
-//! - `hop`: a message to another core and back, between two executors. With one message in flight both cores sleep between
-//!   messages, so a hop includes two wake-ups; with 64 they stay awake
+//! - `parse`: parsing requests into arguments.
+//! - `keyspace`: lookup, overwrite and insertion among a million keys, in random order.
+//! - `command`: a whole request without the socket: parser, command table, handler, keyspace and reply writer.
+//! - `hop`: a message round trip between two executors. With one message in flight both executors sleep between
+//!   messages, so a hop includes two wake-ups. With 64 they stay awake.
 
 use std::hint::black_box;
 use std::sync::mpsc;
@@ -27,12 +27,12 @@ const KEYS: usize = 1_000_000;
 const KEY_BYTES: usize = 20;
 const VALUE: [u8; 64] = [b'v'; 64];
 const SEED: u64 = 0x5bd1_e995;
-/// Some Unix time: no key here expires.
+/// An arbitrary Unix time. No key here expires.
 const NOW_MS: u64 = 1_700_000_000_000;
 
 type Key = [u8; KEY_BYTES];
 
-/// All keys, shuffled: no access tells the processor where the next one will be.
+/// Returns all keys in random order, so that the CPU cannot prefetch the next one.
 fn shuffled_keys() -> Vec<Key> {
     let mut keys: Vec<Key> =
         (0..KEYS).map(|n| format!("key:{n:016}").into_bytes().try_into().expect("20 bytes")).collect();
@@ -110,7 +110,7 @@ fn keyspace(c: &mut Criterion) {
     });
     group.bench_function("set", |b| b.iter(|| set(&mut filled, &policy, next.next().expect("a cycle"))));
     drop(filled);
-    // From nothing to a million keys, and again.
+    // Repeatedly grow an empty keyspace to a million keys.
     group.bench_function("insert", |b| {
         b.iter_custom(|iterations| {
             let mut taken = Duration::ZERO;
@@ -223,7 +223,7 @@ impl Service for Player {
     }
 }
 
-/// How long `balls` take there and back, `in_flight` of them at a time.
+/// Returns the time for `balls` round trips, with `in_flight` of them at a time.
 fn rally(balls: u64, in_flight: u64) -> Duration {
     let cpus = runtime::available_cpus();
     let place = |executor: usize| cpus.get(executor).copied().filter(|_| cpus.len() > 1);
@@ -236,7 +236,7 @@ fn rally(balls: u64, in_flight: u64) -> Duration {
             }
             _ => Player::Returning,
         };
-        // The first tick serves, or finds that it may sleep.
+        // Force a first tick, which serves the first balls or lets the executor sleep.
         let make = |io: &mut Io<Message>| {
             io.tick_again();
             player

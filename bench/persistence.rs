@@ -1,12 +1,13 @@
-//! Persistence beside redis-server's: `cargo bench --bench persistence -- [options]`.
+//! Compares persistence with redis-server's: `cargo bench --bench persistence -- [options]`.
 //!
-//! Servers take turns within each round, and each figure is the median over the rounds. Files are in the temporary directory (TMPDIR); the page
-//! cache is not dropped. Basalt is what cargo built, or BASALT_TEST_SERVER; the peer is `redis-server`, or REDIS_SERVER.
+//! Servers take turns within each round, and each result is the median over the rounds. Files are in the temporary
+//! directory (TMPDIR), and the page cache is not dropped. Basalt is cargo's build, or BASALT_TEST_SERVER. The peer is
+//! `redis-server`, or REDIS_SERVER.
 
 #[path = "../tests/common/mod.rs"]
 mod common;
 #[path = "replication/load.rs"]
-#[allow(dead_code)] // a part of it is used
+#[allow(dead_code)] // only partly used
 mod load;
 #[path = "compare/stats.rs"]
 mod stats;
@@ -25,7 +26,7 @@ type Error = Box<dyn std::error::Error>;
 const VALUE_BYTES: usize = 64;
 const CLIENTS: usize = 50;
 const KEYS: u64 = 30_000;
-/// Values of the large data set: with key and overhead, about 2000 of them are a megabyte.
+/// Value size in the large data set. With keys and overhead, about 2000 entries take a megabyte.
 const LARGE_VALUE_BYTES: usize = 480;
 const RUN: Duration = Duration::from_secs(2);
 const BOUND: Duration = Duration::from_secs(600);
@@ -71,7 +72,7 @@ fn wait_for(node: &Node, field: &str, is_reached: impl Fn(i64) -> bool) {
     });
 }
 
-/// The p99, in milliseconds, of a client that reads keys which nobody writes.
+/// Returns the p99 latency, in milliseconds, of reads of keys that are not being written.
 fn read_p99_ms(node: &Node) -> f64 {
     let (mut conn, began, mut took) = (node.conn(), Instant::now(), Vec::new());
     while began.elapsed() < RUN {
@@ -86,7 +87,7 @@ fn read_p99_ms(node: &Node) -> f64 {
 
 fn appends(rounds: u64, kinds: [Kind; 2], policy: &str, pipeline: usize) -> Result<(), Error> {
     let cases = kinds.map(|kind| [(kind, "off"), (kind, policy)]).concat();
-    let head = [&format!("pipeline {pipeline}"), "thousand SETs/s", "CPU µs a SET", "p99 of reads ms"];
+    let head = [&format!("pipeline {pipeline}"), "thousand SETs/s", "CPU µs/SET", "p99 of reads ms"];
     compare(rounds, &head, &cases, |(kind, mode)| {
         let on = if *mode == "off" { "no" } else { "yes" };
         let node =
@@ -100,7 +101,7 @@ fn appends(rounds: u64, kinds: [Kind; 2], policy: &str, pipeline: usize) -> Resu
     })
 }
 
-/// A node that has ended, whose `dump.rdb` has so many keys with values that do not compress.
+/// Returns a stopped node whose `dump.rdb` has `keys` keys with incompressible values.
 fn saved(keys: u64) -> Result<Node, Error> {
     const BATCH: u64 = 500;
     let mut node = Node::start(Kind::Basalt(2), &[("rdbcompression", "no")]);
@@ -121,7 +122,7 @@ fn saved(keys: u64) -> Result<Node, Error> {
     Ok(node)
 }
 
-/// A node that has loaded the snapshot of `saved`, and how many seconds that took.
+/// Starts a node from the snapshot of `saved`. Returns the node and the load time in seconds.
 fn start_from(saved: &Node, kind: Kind) -> Result<(Node, f64), Error> {
     let mut node = Node::start(kind, &[]);
     node.kill();
@@ -141,7 +142,7 @@ fn save_under_load(node: &Node, keys: u64) -> Result<Vec<f64>, Error> {
         let (before, began) = (node.server().rss(), Instant::now());
         node.conn().ok("BGSAVE");
         let ((), most) = load::peak(node.server().pid(), || wait_for(node, "rdb_bgsave_in_progress", |on| on == 0));
-        // What the child of a redis-server has copied is in addition to the parent's pages.
+        // Pages copied for redis-server's child process are in addition to the parent's.
         let copied = node.info().number("rdb_last_cow_size") as u64;
         (lead, began, Instant::now(), (most + copied) as f64 / before as f64)
     })?;
@@ -160,7 +161,7 @@ fn main() -> Result<(), Error> {
         Arg::new(name).long(name).default_value(default).value_parser(value_parser!(u64).range(1..)).help(help)
     };
     let matches = Command::new("persistence")
-        .arg(number("rounds", "3", "Rounds a figure is the median of"))
+        .arg(number("rounds", "3", "Number of rounds; results are medians"))
         .arg(number("shards", "1", "Shards of Basalt"))
         .arg(number("keys", "4000000", "Keys of the snapshot, 500 bytes each"))
         .arg(flag("always", "Only: appendfsync always, pipeline 1"))

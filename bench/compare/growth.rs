@@ -1,7 +1,7 @@
-//! Pings while a key space grows: whoever moves a whole table at once shows it here.
+//! Measures ping latency while the keyspace grows, which exposes servers that rehash a whole table at once.
 //!
-//! One client inserts as fast as the server takes it, in short pipelines; another pings every millisecond. Both share a
-//! processor that the server does not use, so a part of each ping is the clients' own; it is the same part for every server.
+//! One client inserts as fast as possible in short pipelines, and another pings every millisecond. They share a CPU
+//! that the server does not use, so each ping includes some client time, the same for every server.
 
 use crate::conn::Conn;
 use crate::peers::{Cpus, Peer, Running, Setup, fill, pin_this_thread, used_memory};
@@ -14,15 +14,15 @@ use std::time::{Duration, Instant};
 const KEYS: u64 = 20_000_000;
 const VALUE: [u8; 16] = [b'v'; 16];
 const PING_EVERY: Duration = Duration::from_millis(1);
-/// Points of the plot: the worst ping of each such part of the run.
+/// Number of points in the plot. Each is the worst ping in its part of the run.
 const BINS: usize = 300;
-/// What the hungriest peer takes for such a key, with room to spare.
+/// Upper bound on any peer's memory use per key.
 const BYTES_A_KEY: u64 = 250;
 
-/// A ping: when it was sent, and how long its reply took, both from the start of the run.
+/// A ping's send time, relative to the start of the run, and its latency.
 pub type Ping = (Duration, Duration);
 
-/// Pings each millisecond until it is done.
+/// Pings every millisecond until `done` is set.
 pub fn ping_until(conn: &mut Conn, start: Instant, done: &AtomicBool) -> Result<Vec<Ping>, Error> {
     let mut pings = Vec::new();
     let mut next = Instant::now();
@@ -33,7 +33,7 @@ pub fn ping_until(conn: &mut Conn, start: Instant, done: &AtomicBool) -> Result<
         conn.send(&["PING"])?;
         conn.read()?;
         pings.push((sent - start, sent.elapsed()));
-        // Pings that a stall has made late are not made up for: they would only repeat it.
+        // Do not catch up on pings missed during a stall: they would count the same stall again.
         next = next.max(sent);
     }
     Ok(pings)
@@ -54,7 +54,7 @@ fn measure(running: &Running, keys: u64) -> Result<(Duration, Vec<Ping>), Error>
     })
 }
 
-/// The worst of each part of the run, in milliseconds over seconds.
+/// Returns the worst latency (ms) in each part of the run, plotted against time (s).
 fn worst_over_time(name: &str, pings: &[Ping]) -> Line {
     let end = pings.last().map_or(1.0, |p| p.0.as_secs_f64());
     let mut worst = vec![0f64; BINS];

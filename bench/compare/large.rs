@@ -1,7 +1,8 @@
-//! Pings while a set of ten million members is deleted, expires, is flushed, and goes to a replica: whoever does that in one go shows it here.
+//! Measures ping latency while a set of ten million members is deleted, expired, flushed or replicated, which exposes
+//! servers that do so in one step.
 //!
-//! The server has one processor, clients and the replica the other. A pinging client shares that with the replica, so its own waits are in the
-//! figures of the last row, for every server alike.
+//! The server has one CPU, and the clients and the replica share the other. The last row therefore includes the pinging
+//! client's own scheduling delays, for every server alike.
 
 use crate::conn::Conn;
 use crate::growth::ping_until;
@@ -13,9 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const MEMBERS: u64 = 10_000_000;
-/// Pings go on for so long behind the end of what is watched: freeing does.
+/// How long pings continue after the operation, because memory is still being freed.
 const AFTERWARDS: Duration = Duration::from_millis(500);
-/// A replica that has not come so far has failed.
+/// Timeout for an operation such as the replica's sync.
 const BOUND: Duration = Duration::from_secs(300);
 
 const CASES: [&str; 5] = ["DEL", "UNLINK", "expiry", "FLUSHALL", "replica"];
@@ -30,7 +31,7 @@ fn wait_for(conn: &mut Conn, line: &str, wanted: impl Fn(&str) -> bool) -> Resul
     let start = Instant::now();
     while !wanted(&ask(conn, line)?) {
         if start.elapsed() > BOUND {
-            return Err(format!("{line} does not say what it should").into());
+            return Err(format!("timed out waiting for the expected reply to {line}").into());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -55,7 +56,7 @@ fn act(case: &str, conn: &mut Conn, running: &Running, peer: &Peer) -> Result<()
     Ok(())
 }
 
-/// Every ping in nanoseconds, sorted, and how long the whole took.
+/// Returns the sorted ping latencies in nanoseconds, and the duration of the operation.
 fn measure(case: &str, peer: &Peer, members: u64) -> Result<(Vec<u64>, Duration), Error> {
     let running = peer.start(&Setup { shards: 1, cpus: Cpus::Only(0), core_endpoints: false })?;
     let (mut acting, mut pinging) = (running.conn()?, running.conn()?);
@@ -80,11 +81,11 @@ fn measure(case: &str, peer: &Peer, members: u64) -> Result<(Vec<u64>, Duration)
     Ok((sorted, took))
 }
 
-/// `--large`
+/// Runs the `--large` benchmark.
 pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let members = options.keys.unwrap_or(if options.quick { MEMBERS / 20 } else { MEMBERS });
     pin_this_thread(1)?;
-    println!("a set of {members} members; pings each millisecond until half a second behind the end\n");
+    println!("a set of {members} members; one ping per millisecond until half a second after the end\n");
     let mut table = Table::new(&["case", "server", "took ms", "pings", "p50 µs", "p99 µs", "worst ms"]);
     let peers = peers.iter().filter(|peer| peer.kind != crate::peers::Kind::Pogocache);
     for case in CASES {

@@ -1,4 +1,4 @@
-//! The load generators: how they are called and what they report.
+//! Runs the external load generators and parses their reports.
 
 use crate::Error;
 use crate::peers::{Cpus, pin, program};
@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 pub const KEYS: u64 = 100_000;
 pub const VALUE_BYTES: usize = 64;
-/// How many keys an MGET or MSET of the multi-key mix names.
+/// Keys per MGET or MSET in the multi-key mix.
 pub const KEYS_A_COMMAND: usize = 10;
 
 pub enum Generator {
@@ -22,7 +22,7 @@ pub enum Mix {
     SetGet,
     /// MSET and MGET of ten keys, 1 to 10.
     Multi,
-    /// By our own generator.
+    /// A load from the built-in generator.
     Round(Round),
 }
 
@@ -42,7 +42,7 @@ pub struct Job {
     pub cpus: Cpus,
 }
 
-/// What one run gave. Latencies in milliseconds; NaN where the generator does not tell.
+/// The result of one run. Latencies are in milliseconds, or NaN if the generator does not report them.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     pub requests: f64,
@@ -73,7 +73,7 @@ impl Generator {
         }
     }
 
-    /// The keys that its load will ask for.
+    /// Returns the key that the generator requests for `number`.
     pub fn key(&self, mix: Mix, number: u64) -> String {
         match (self, mix) {
             (_, Mix::Round(round)) => round.key(number),
@@ -96,14 +96,14 @@ impl Generator {
         };
         pin(&mut command, job.cpus);
         let out = command.stdin(Stdio::null()).output().map_err(|e| format!("{}: {e}", self.name()))?;
-        let (said, errors) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+        let (output, errors) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
         let load = match self {
-            Generator::Memtier(_) => read_memtier(&said, &errors),
-            Generator::RedisBenchmark(_) => read_redis_benchmark(&said, planned(job) as f64),
+            Generator::Memtier(_) => read_memtier(&output, &errors),
+            Generator::RedisBenchmark(_) => read_redis_benchmark(&output, planned(job) as f64),
         };
         match load {
             Some(load) if out.status.success() => Ok(load),
-            _ => Err(format!("{} failed ({}):\n{said}\n{errors}", self.name(), out.status).into()),
+            _ => Err(format!("{} failed ({}):\n{output}\n{errors}", self.name(), out.status).into()),
         }
     }
 }
@@ -115,7 +115,7 @@ fn memtier(path: &PathBuf, job: &Job) -> Command {
     command.args(["-s", "127.0.0.1", "-p", &job.port.to_string(), "-t", "1", "-c", &clients.to_string()]);
     command.args(["-d", &VALUE_BYTES.to_string(), "--key-minimum", "1", "--key-maximum", &KEYS.to_string()]);
     command.args(["--pipeline", &job.pipeline.to_string(), "--hide-histogram", "--print-percentiles", "50,99,99.9"]);
-    // Each client draws keys of its own; without it all fifty ask for the same ones in step.
+    // Without this option, all clients request the same keys in lockstep.
     command.arg("--distinct-client-seed");
     match job.mix {
         Mix::SetGet => {
@@ -127,7 +127,7 @@ fn memtier(path: &PathBuf, job: &Job) -> Command {
             command.args(["--command", &set, "--command-ratio", "1", "--command-key-pattern", "R"]);
             command.args(["--command", &get, "--command-ratio", "10", "--command-key-pattern", "R"]);
         }
-        Mix::Round(_) => unreachable!("our own generator's"),
+        Mix::Round(_) => unreachable!("handled by the built-in generator"),
     }
     match job.amount {
         Amount::Requests(total) => command.args(["-n", &(total / clients).max(1).to_string()]),
@@ -139,15 +139,16 @@ fn memtier(path: &PathBuf, job: &Job) -> Command {
     command
 }
 
-/// The totals: requests and rate from the last progress line, which is right for every kind of command, latencies from the table.
-fn read_memtier(said: &str, progress: &str) -> Option<Load> {
+/// Parses memtier's output. The request count and rate come from the last progress line, which is correct for every
+/// kind of command. Latencies come from the table.
+fn read_memtier(output: &str, progress: &str) -> Option<Load> {
     let last = progress.rsplit(['\r', '\n']).find(|line| line.contains(" ops/sec"))?;
     let requests = last.split(" ops,").next()?.rsplit(' ').find(|w| !w.is_empty())?.parse().ok()?;
     let per_second = last.split("(avg:").nth(1)?.split(')').next()?.trim().parse().ok()?;
-    let head = said.lines().find(|line| line.starts_with("Type "))?;
-    // Column titles are of two words ("p99 Latency"), parted by two blanks or more.
+    let head = output.lines().find(|line| line.starts_with("Type "))?;
+    // Column titles can have two words ("p99 Latency") and are separated by at least two spaces.
     let columns: Vec<&str> = head.split("  ").map(str::trim).filter(|title| !title.is_empty()).collect();
-    let totals: Vec<&str> = said.lines().find(|line| line.starts_with("Totals"))?.split_whitespace().collect();
+    let totals: Vec<&str> = output.lines().find(|line| line.starts_with("Totals"))?.split_whitespace().collect();
     let column = |title: &str| {
         let at = columns.iter().position(|&c| c == title)?;
         totals.get(at)?.parse::<f64>().ok()
@@ -161,7 +162,8 @@ fn read_memtier(said: &str, progress: &str) -> Option<Load> {
     })
 }
 
-/// redis-benchmark has no ratio and no fixed time: GETs of random keys, `Amount::Seconds` taken as 100 000 a second.
+/// Builds the redis-benchmark command. The tool has no ratio or time limit, so it sends only GETs of random keys, and
+/// `Amount::Seconds` becomes 100 000 requests per second.
 fn redis_benchmark(path: &PathBuf, job: &Job) -> Command {
     let mut command = Command::new(path);
     command.args(["-h", "127.0.0.1", "-p", &job.port.to_string(), "-c", &job.clients.to_string()]);
@@ -170,7 +172,7 @@ fn redis_benchmark(path: &PathBuf, job: &Job) -> Command {
     match job.mix {
         Mix::SetGet => command.args(["-t", "get"]),
         Mix::Multi => command.arg("MGET").args(["key:__rand_int__"; KEYS_A_COMMAND]),
-        Mix::Round(_) => unreachable!("our own generator's"),
+        Mix::Round(_) => unreachable!("handled by the built-in generator"),
     };
     command
 }
@@ -182,9 +184,9 @@ fn planned(job: &Job) -> u64 {
     }
 }
 
-/// What it printed of a run of so many requests.
-pub fn read_redis_benchmark(said: &str, requests: f64) -> Option<Load> {
-    let fields: Vec<f64> = said
+/// Parses redis-benchmark's CSV output for a run of `requests` requests.
+pub fn read_redis_benchmark(output: &str, requests: f64) -> Option<Load> {
+    let fields: Vec<f64> = output
         .lines()
         .filter(|line| !line.starts_with("\"test\""))
         .find_map(|line| line.split("\",\"").skip(1).map(|n| n.trim_matches('"').parse().ok()).collect())?;

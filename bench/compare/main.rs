@@ -1,14 +1,16 @@
-//! Basalt beside every peer found on this machine: `cargo bench --bench compare -- [options]`.
+//! Compares Basalt with every peer server found on this machine: `cargo bench --bench compare -- [options]`.
 //!
 //! Method
-//! - servers take turns within each round, and each figure is the median over all rounds, so that a machine that speeds up or
-//!   slows down does it to all of them
-//! - a fresh server for every run, filled with the same keys, and the same fixed number of requests for every server
-//! - processor time is the server's own, from /proc, all threads: it says more than throughput where the generator is the limit
+//! - Servers take turns within each round, and each result is the median over all rounds, so changes in machine speed
+//!   affect all servers alike.
+//! - Every run uses a fresh server with the same keys and the same fixed number of requests.
+//! - CPU time is the server's own, over all threads, from /proc. It is more informative than throughput when the
+//!   generator is the bottleneck.
 //!
-//! Peers: `redis-server`, `valkey-server`, `pogocache` on PATH or named by REDIS_SERVER, VALKEY_SERVER, POGOCACHE; Basalt is
-//! what cargo built, or BASALT_BIN. Load comes from `memtier_benchmark` (or MEMTIER), else `redis-benchmark`; requests over
-//! keys with a common hash tag and MULTI blocks from a generator of its own (`rounds`).
+//! The peers are `redis-server`, `valkey-server` and `pogocache` on PATH, or named by REDIS_SERVER, VALKEY_SERVER and
+//! POGOCACHE. Basalt is cargo's build, or BASALT_BIN. Load comes from `memtier_benchmark` (or MEMTIER), with
+//! `redis-benchmark` as the fallback. The built-in generator (`rounds`) sends MULTI blocks and requests whose keys
+//! share a hash tag.
 
 mod growth;
 mod large;
@@ -23,7 +25,7 @@ mod stats;
 mod svg;
 mod types;
 
-// The raw client and the reader of /proc of the black-box tests.
+// The raw client and the /proc reader from the black-box tests.
 #[path = "../../tests/common/conn.rs"]
 #[allow(dead_code)]
 mod conn;
@@ -43,8 +45,8 @@ fn command() -> Command {
     };
     Command::new("compare")
         .about("Measures Basalt beside the peers found on this machine")
-        .arg(number("rounds", "Rounds a figure is the median of (default 5)"))
-        .arg(number("requests", "Requests a run (default: 500000 times a factor for each scenario)"))
+        .arg(number("rounds", "Number of rounds; results are medians (default 5)"))
+        .arg(number("requests", "Requests per run (default: 500000 times a factor for each scenario)"))
         .arg(number("seconds", "Runs of a fixed time instead of a fixed number of requests").conflicts_with("requests"))
         .arg(number("clients", "Connections (default 50)"))
         .arg(
@@ -56,20 +58,20 @@ fn command() -> Command {
         )
         .arg(flag("list", "List the scenarios"))
         .arg(flag("quick", "One round of a tenth of the requests: to see that everything works"))
-        .arg(flag("syscalls", "Also count system calls a request, in runs of their own (perf, else strace)"))
-        .arg(flag("memory", "Instead: bytes a key over key and value, for a million keys"))
+        .arg(flag("syscalls", "Also count system calls per request, in separate runs (perf, else strace)"))
+        .arg(flag("memory", "Instead: memory overhead per key, for a million keys"))
         .arg(flag("growth", "Instead: pings while twenty million keys are inserted"))
         .arg(flag("pubsub", "Instead: messages to subscribers"))
         .arg(flag("types", "Instead: requests to large values of every type"))
-        .arg(flag("type-memory", "Instead: bytes an element of values of every type"))
-        .arg(flag("large", "Instead: pings while a set of ten million members goes away, or to a replica"))
-        .arg(flag("startup", "Instead: time to the first PONG, processor use when idle"))
+        .arg(flag("type-memory", "Instead: bytes per element for values of every type"))
+        .arg(flag("large", "Instead: pings while a set of ten million members is removed or replicated"))
+        .arg(flag("startup", "Instead: time to the first PONG, CPU use when idle"))
         .arg(number("keys", "Number of keys or elements for --memory, --growth, --types, --type-memory and --large"))
         // cargo bench passes this to every benchmark.
         .arg(Arg::new("bench").long("bench").action(ArgAction::SetTrue).hide(true))
 }
 
-/// What the command line asks for.
+/// The command-line options.
 pub struct Options {
     pub rounds: usize,
     pub requests: Option<u64>,

@@ -1,4 +1,4 @@
-//! Bytes a key: a million 20-byte keys with 64-byte values, what the process and its own count grow by.
+//! Measures memory per key: the growth of RSS and `used_memory` for a million 20-byte keys with 64-byte values.
 
 use crate::peers::{Cpus, Peer, Setup, fill, used_memory};
 use crate::stats::{Table, median, shown};
@@ -19,10 +19,10 @@ fn measure(peer: &Peer, keys: u64) -> Result<Sample, Error> {
     let (rss, used) = (proc::rss(running.pid()), used_memory(&mut conn));
     fill(&mut conn, keys, |i| format!("key:{i:016}"), &[b'v'; VALUE_BYTES as usize])?;
     let (rss_after, used_after) = (proc::rss(running.pid()), used_memory(&mut conn));
-    let a_key = |bytes: u64| bytes as f64 / keys as f64;
+    let per_key = |bytes: u64| bytes as f64 / keys as f64;
     Ok(Sample {
-        rss: a_key(rss_after.saturating_sub(rss)),
-        used: used.zip(used_after).map_or(f64::NAN, |(before, after)| a_key(after.saturating_sub(before))),
+        rss: per_key(rss_after.saturating_sub(rss)),
+        used: used.zip(used_after).map_or(f64::NAN, |(before, after)| per_key(after.saturating_sub(before))),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Which servers there are on this machine, and how each is started.
+//! Finds and starts the servers to compare.
 
 use crate::Error;
 use crate::conn::{Conn, Reply};
@@ -24,14 +24,14 @@ pub struct Peer {
     pub binary: PathBuf,
 }
 
-/// Where a process may run.
+/// The CPUs on which a process may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cpus {
     Any,
     Only(usize),
 }
 
-/// How a server is to be started. Peers without shards take `shards` as their number of threads if they have threads at all; 0 leaves it to the server.
+/// Start-up options for a server. Threaded peers use `shards` as their thread count. 0 selects the server's default.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
     pub shards: usize,
@@ -74,7 +74,7 @@ pub fn find() -> Result<Vec<Peer>, Error> {
     Ok(peers)
 }
 
-/// A port with free ones behind it for per-core endpoints; below the range of outgoing connections.
+/// Returns a free port below the ephemeral range, followed by free ports for per-shard endpoints.
 fn free_port() -> Result<u16, Error> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     for _ in 0..500 {
@@ -86,7 +86,7 @@ fn free_port() -> Result<u16, Error> {
     Err("no free port between 14000 and 17000".into())
 }
 
-/// Limits a command to one processor, from before it starts.
+/// Pins a command to one CPU before it starts.
 pub fn pin(command: &mut Command, cpus: Cpus) {
     let Cpus::Only(cpu) = cpus else { return };
     // SAFETY: between fork and exec only one system call is made, on a set that lives on the stack.
@@ -102,7 +102,7 @@ pub fn pin(command: &mut Command, cpus: Cpus) {
     }
 }
 
-/// Limits the calling thread, and those that it starts from now on, to one processor.
+/// Pins the calling thread, and any threads that it starts later, to one CPU.
 pub fn pin_this_thread(cpu: usize) -> Result<(), Error> {
     // SAFETY: the set lives on the stack for the call; 0 names the calling thread.
     let done = unsafe {
@@ -113,7 +113,7 @@ pub fn pin_this_thread(cpu: usize) -> Result<(), Error> {
     if done == 0 { Ok(()) } else { Err(format!("pinning to CPU {cpu}: {}", std::io::Error::last_os_error()).into()) }
 }
 
-/// A server at work; ends with its value.
+/// A running server, which is killed on drop.
 pub struct Running {
     child: Child,
     pub port: u16,
@@ -133,7 +133,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Nothing is lost if it has ended already, or if its directory stays.
+        // Errors are harmless: the server may have exited already, and a leftover directory does not matter.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let _ = fs::remove_dir_all(&self.dir);
@@ -197,7 +197,7 @@ impl Peer {
             let ended = running.child.try_wait()?;
             if ended.is_some() || start.elapsed() > STARTUP_BOUND {
                 let log = fs::read_to_string(running.dir.join("server.log")).unwrap_or_default();
-                return Err(format!("{} does not answer; it said:\n{log}", self.name).into());
+                return Err(format!("{} does not answer; its log:\n{log}", self.name).into());
             }
             std::thread::sleep(Duration::from_micros(200));
         }
@@ -225,7 +225,7 @@ pub fn fill(conn: &mut Conn, count: u64, key: impl Fn(u64) -> String, value: &[u
     Ok(())
 }
 
-/// `used_memory` of INFO, for servers that tell.
+/// Returns `used_memory` from INFO, if the server reports it.
 pub fn used_memory(conn: &mut Conn) -> Option<u64> {
     conn.send(&["INFO", "memory"]).ok()?;
     let Ok(Reply::Bulk(text)) = conn.read() else { return None };

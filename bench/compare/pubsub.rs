@@ -1,8 +1,8 @@
-//! Publish/subscribe under load: messages a second and processor time, to one subscriber and to many.
+//! Measures Pub/Sub throughput and CPU time, with one subscriber and with many.
 //!
-//! The load is our own, as no generator at hand does this: one thread publishes through some connections in pipelines, another reads what the
-//! subscribers get. A run ends when every subscriber has every message. Publishers wait while subscribers are far behind, so that no
-//! server is measured by how it piles messages up.
+//! The available generators cannot produce this load, so one thread publishes in pipelines over several connections and
+//! another reads for the subscribers. A run ends when every subscriber has every message. Publishers wait while
+//! subscribers lag, so the result does not measure how a server buffers messages.
 
 use crate::conn::{Conn, Reply, encode};
 use crate::peers::{Cpus, Kind, Peer, Setup};
@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 
 const CHANNEL: &str = "channel";
 const PAYLOAD_BYTES: usize = 64;
-/// Messages that may be on their way before the publishers wait.
+/// Maximum messages in flight before the publishers wait.
 const AHEAD: u64 = 100_000;
-/// A run that brings nothing for so long has lost a message.
+/// A run that makes no progress for this long has lost a message.
 const PATIENCE: Duration = Duration::from_secs(20);
 const READ_BYTES: usize = 256 * 1024;
 
@@ -57,7 +57,7 @@ impl Row<'_> {
     }
 }
 
-/// The bytes of one message, as a subscriber of RESP2 gets it.
+/// Returns one message as a RESP2 subscriber receives it.
 fn message() -> Vec<u8> {
     encode(&["message".as_bytes(), CHANNEL.as_bytes(), &[b'x'; PAYLOAD_BYTES]])
 }
@@ -147,7 +147,7 @@ fn receive(streams: &mut [TcpStream], wanted: u64, received: &AtomicU64) -> Resu
 fn measure(scenario: &Scenario, peer: &Peer, options: &Options) -> Result<Sample, Error> {
     let running = peer.start(&SETUP)?;
     let mut conn: Conn = running.conn()?;
-    // What is measured is not where a server gives a subscriber up.
+    // Keep the server from disconnecting slow subscribers, which is not what this measures.
     conn.send(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0"])?;
     if conn.read()? != Reply::Simple(b"OK".to_vec()) {
         return Err(format!("{} takes no client-output-buffer-limit", peer.name).into());
@@ -195,7 +195,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
         for row in &mut rows {
             let sample = measure(row.scenario, row.peer, options)?;
             println!(
-                "round {round}: {:<11} {:<10} {:>9.0} messages/s, {:.2} µs of CPU a publish",
+                "round {round}: {:<11} {:<10} {:>9.0} messages/s, {:.2} µs of CPU per publish",
                 row.scenario.name,
                 row.peer.name,
                 sample.publishes_a_second * row.scenario.subscribers as f64,

@@ -1,8 +1,9 @@
-//! A load generator for what the others cannot express: commands over ten keys that share a hash tag or do not, and MULTI blocks.
+//! A load generator for workloads that the external tools cannot express: ten-key commands with or without a shared
+//! hash tag, and MULTI blocks.
 //!
-//! One thread, many connections, each with one request under way. A request is all that is written before a reply is waited for, so a
-//! whole block counts as one. Requests are made beforehand, and a reply is known to be there by its length: it is the same for every
-//! request of a load, since all keys are there and all values are equally long.
+//! One thread drives many connections, each with one request in flight. A request is everything written before waiting
+//! for a reply, so a whole block counts as one. Requests are generated in advance. Replies are detected by length,
+//! which is constant within a load because all keys exist and all values have the same size.
 
 use crate::Error;
 use crate::conn::{Conn, Reply, encode_into, wait_readable};
@@ -11,7 +12,7 @@ use crate::peers::{Cpus, pin_this_thread};
 use crate::stats::percentile;
 use std::time::{Duration, Instant};
 
-/// Different requests made beforehand; connections walk through them from places of their own.
+/// Number of pre-generated requests. Each connection cycles through them from its own offset.
 const REQUESTS: usize = 8192;
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -30,7 +31,7 @@ pub struct Round {
     pub tagged: bool,
 }
 
-/// SplitMix64, as every run shall ask for the same keys.
+/// SplitMix64, so that every run requests the same keys.
 struct Random(u64);
 
 impl Random {
@@ -44,7 +45,7 @@ impl Random {
 }
 
 impl Round {
-    /// The keys that its load will ask for; ten in a row have one tag.
+    /// Returns the key for `number`. If tagged, each run of ten keys shares a hash tag.
     pub fn key(&self, number: u64) -> String {
         if self.tagged {
             format!("{{{}}}:{number:06}", number / KEYS_A_COMMAND as u64)
@@ -87,7 +88,7 @@ impl Round {
         }
     }
 
-    /// Sends one request and looks at its replies; how long they are.
+    /// Sends one request and validates its replies. Returns their total length.
     fn try_out(&self, conn: &mut Conn, request: &[u8]) -> Result<usize, Error> {
         conn.send_raw(request)?;
         let mut length = 0;
@@ -110,13 +111,13 @@ impl Round {
 
 struct Client {
     conn: Conn,
-    /// The next request.
+    /// Index of the next request.
     at: usize,
     sent: Instant,
     missing: usize,
 }
 
-/// Runs the load in a thread of its own, on the processor that the job names.
+/// Runs the load in its own thread, on the CPU that the job names.
 pub fn run(round: Round, job: &Job) -> Result<Load, Error> {
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {

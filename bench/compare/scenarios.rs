@@ -1,4 +1,4 @@
-//! The runs under load: what is measured, and the table and plot of it.
+//! The throughput scenarios, with their result table and plot.
 
 use crate::load::{Amount, Generator, Job, KEYS, Load, Mix, VALUE_BYTES};
 use crate::peers::{Cpus, Kind, Peer, Running, Setup, fill};
@@ -18,7 +18,7 @@ struct Scenario {
     pipeline: u64,
     mix: Mix,
     endpoints: bool,
-    /// Times the base number of requests, so that runs take about equally long.
+    /// Multiplier for the base number of requests, so that runs take about equally long.
     factor: u64,
 }
 
@@ -38,16 +38,16 @@ const PINNED: Scenario = Scenario {
 
 const TWO: Scenario = Scenario { shards: 2, server: Cpus::Any, generator: Cpus::Any, ..PINNED };
 
-/// What somebody meets who starts a server without options and points the load at it.
+/// A server started with default options, with nothing pinned.
 const AS_IT_STARTS: Scenario = Scenario { shards: 0, ..TWO };
 
-/// One shard beside one thread of load, and two shards beside it.
+/// Returns a scenario like `on` that uses the built-in generator.
 const fn round(name: &'static str, what: &'static str, kind: RoundKind, tagged: bool, on: Scenario) -> Scenario {
     Scenario { name, what, mix: Mix::Round(Round { kind, tagged }), ..on }
 }
 
 const SCENARIOS: [Scenario; 18] = [
-    Scenario { name: "start-p1", what: "as it starts, load on the same processors, pipeline 1", ..AS_IT_STARTS },
+    Scenario { name: "start-p1", what: "default options, load on the same CPUs, pipeline 1", ..AS_IT_STARTS },
     Scenario { name: "start-p16", what: "the same, pipeline 16", pipeline: 16, factor: 6, ..AS_IT_STARTS },
     Scenario { name: "start-p64", what: "the same, pipeline 64", pipeline: 64, factor: 8, ..AS_IT_STARTS },
     Scenario { name: "one-p1", what: "1 shard on CPU 0, load on CPU 1, pipeline 1", ..PINNED },
@@ -89,12 +89,12 @@ pub fn list() {
     }
 }
 
-/// One run of one server: the load's report and what the server took for it.
+/// One run of one server: the generator's report and the server's resource use.
 #[derive(Clone, Copy)]
 struct Sample {
     load: Load,
     cpu_us: f64,
-    /// The part of the processor time that was the server's own code; the rest was the kernel's.
+    /// The fraction of CPU time spent in user mode.
     user_share: f64,
     rss_mib: f64,
 }
@@ -117,7 +117,7 @@ impl Scenario {
         Setup { shards: self.shards, cpus: self.server, core_endpoints: self.endpoints }
     }
 
-    /// Only Basalt has core endpoints, and Pogocache has no transactions.
+    /// Only Basalt has per-shard endpoints, and Pogocache has no transactions.
     fn is_for(&self, peer: &Peer) -> bool {
         let only_redis_likes = matches!(self.mix, Mix::Round(_));
         (!self.endpoints || peer.kind == Kind::Basalt) && !(only_redis_likes && peer.kind == Kind::Pogocache)
@@ -176,7 +176,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     }
     let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
     if cpus < 2 {
-        return Err("server and load need a processor each; this machine has one".into());
+        return Err("the server and the load each need a CPU; this machine has one".into());
     }
     println!(
         "{} rounds, {}, {} connections, {KEYS} keys, {VALUE_BYTES}-byte values, SET:GET 1:10\n",
@@ -197,7 +197,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
         for row in &mut rows {
             let sample = measure(row.scenario, row.peer, &generator, options)?;
             println!(
-                "round {round}: {:<14} {:<10} {:>9.0} ops/s, {:.2} µs of CPU a request",
+                "round {round}: {:<14} {:<10} {:>9.0} ops/s, {:.2} µs of CPU per request",
                 row.scenario.name, row.peer.name, sample.load.per_second, sample.cpu_us
             );
             row.samples.push(sample);
@@ -280,7 +280,7 @@ fn plot(rows: &[Row]) -> Result<(), Error> {
     bars("compare.svg", "CPU µs per request", note, &groups)
 }
 
-/// System calls a request.
+/// System calls per request.
 #[derive(Clone, Copy)]
 struct Calls {
     all: f64,
@@ -288,14 +288,14 @@ struct Calls {
     io_uring_enter: f64,
 }
 
-/// Counts the server's system calls while the load runs: by perf, which costs little, else by strace.
+/// Counts the server's system calls during the load. Prefers perf, which has little overhead, to strace.
 fn count_calls(running: &Running, load: impl Fn() -> Result<Load, Error>) -> Result<Option<Calls>, Error> {
     let pid = running.pid().to_string();
     let events = "raw_syscalls:sys_enter,syscalls:sys_enter_io_uring_enter";
     let perf = Command::new("perf").args(["stat", "-x", ",", "-e", events, "-p", &pid]).stderr(Stdio::piped()).spawn();
-    if let Some((said, load)) = under(perf.ok(), &load)? {
+    if let Some((output, load)) = under(perf.ok(), &load)? {
         let count = |event: &str| {
-            let line = said.lines().find(|line| line.contains(event))?;
+            let line = output.lines().find(|line| line.contains(event))?;
             line.split(',').next()?.parse::<f64>().ok()
         };
         if let Some(all) = count("raw_syscalls:sys_enter") {
@@ -304,10 +304,10 @@ fn count_calls(running: &Running, load: impl Fn() -> Result<Load, Error>) -> Res
         }
     }
     let strace = Command::new("strace").args(["-c", "-f", "-p", &pid]).stderr(Stdio::piped()).spawn();
-    if let Some((said, load)) = under(strace.ok(), &load)? {
+    if let Some((output, load)) = under(strace.ok(), &load)? {
         // Columns: % time, seconds, µs/call, calls, errors (may be empty), name.
         let count = |name: &str| {
-            let line = said.lines().find(|line| line.trim_end().ends_with(name))?;
+            let line = output.lines().find(|line| line.trim_end().ends_with(name))?;
             line.split_whitespace().nth(3)?.parse::<f64>().ok()
         };
         if let Some(all) = count(" total") {
@@ -319,11 +319,11 @@ fn count_calls(running: &Running, load: impl Fn() -> Result<Load, Error>) -> Res
     Ok(None)
 }
 
-/// Runs the load while a tracer watches, then ends the tracer and takes what it says.
+/// Runs the load under a tracer, then stops the tracer and returns its output.
 fn under(tracer: Option<Child>, load: impl Fn() -> Result<Load, Error>) -> Result<Option<(String, Load)>, Error> {
     const ATTACH_TIME: Duration = Duration::from_millis(500);
     let Some(mut tracer) = tracer else { return Ok(None) };
-    // Nothing tells when a tracer has attached; what it misses of some seconds of load does not matter.
+    // A tracer gives no signal when it has attached. Missing a little of a load that runs for seconds does not matter.
     std::thread::sleep(ATTACH_TIME);
     if tracer.try_wait()?.is_some() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! The time from start to the first PONG, and what a node does when nobody asks it anything.
+//! Measures the time from start to the first PONG, and the resource use of an idle node.
 
 use crate::peers::{Cpus, Kind, Peer, Setup};
 use crate::stats::{Table, median, shown};
@@ -42,7 +42,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
             samples.push(measure(peer, *shards, idle)?);
         }
     }
-    let mut table = Table::new(&["server", "shards", "first PONG ms", "idle % of a core", "wake-ups/s", "RSS MiB"]);
+    let mut table = Table::new(&["server", "shards", "first PONG ms", "idle % of a CPU", "wake-ups/s", "RSS MiB"]);
     for (peer, shards, samples) in &rows {
         let column = |of: fn(&Sample) -> f64| median(&samples.iter().map(of).collect::<Vec<_>>());
         table.row(vec![

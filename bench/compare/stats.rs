@@ -12,13 +12,13 @@ pub fn median(values: &[f64]) -> f64 {
     if values.len() % 2 == 1 { values[middle] } else { (values[middle - 1] + values[middle]) / 2.0 }
 }
 
-/// The value that `share` (0 to 1) of the sorted values do not exceed.
+/// Returns the percentile `share` (0 to 1) of the sorted values.
 pub fn percentile(sorted: &[u64], share: f64) -> u64 {
     let at = ((sorted.len() as f64 * share).ceil() as usize).clamp(1, sorted.len().max(1)) - 1;
     sorted.get(at).copied().unwrap_or(0)
 }
 
-/// A number for a table: none is a dash.
+/// Formats a number for a table, with a dash for a non-finite value.
 pub fn shown(value: f64, decimals: usize) -> String {
     if value.is_finite() { format!("{value:.decimals$}") } else { "-".to_owned() }
 }
@@ -36,7 +36,7 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// Text to the left, numbers to the right.
+    /// Prints the table. The first `text_columns` columns are left-aligned, the others right-aligned.
     pub fn print(&self, text_columns: usize) {
         let columns = self.rows[0].len();
         let widths: Vec<usize> = (0..columns)
@@ -64,12 +64,12 @@ impl Table {
     }
 }
 
-/// What figures depend on: processor, kernel, number of processors.
+/// Prints the CPU model, CPU count and kernel version, which the results depend on.
 pub fn print_machine() {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpuinfo = read("/proc/cpuinfo");
     let model =
         cpuinfo.lines().find_map(|l| l.strip_prefix("model name")?.split_once(": ")).map_or("?", |(_, name)| name);
     let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
-    println!("{cpus} processors ({model}), Linux {}", read("/proc/sys/kernel/osrelease").trim());
+    println!("{cpus} CPUs ({model}), Linux {}", read("/proc/sys/kernel/osrelease").trim());
 }

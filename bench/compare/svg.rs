@@ -29,7 +29,7 @@ const LEFT: f64 = 130.0;
 const WIDE: f64 = 560.0;
 const TOP: f64 = 60.0;
 
-/// A colour a server, the same in every group and plot.
+/// Returns a server's colours, which are the same in every group and plot.
 fn colour(name: &str) -> (&'static str, &'static str) {
     let at = ["basalt", "redis", "valkey", "pogocache"].iter().position(|&n| n == name);
     COLOURS[at.unwrap_or(0)]
@@ -76,7 +76,7 @@ pub fn bars(file: &str, title: &str, note: &str, groups: &[Group]) -> Result<(),
     save(file, LEFT + WIDE + 130.0, y, &body)
 }
 
-/// Lines over a common axis; the upward axis is logarithmic, since stalls are what such a plot is looked at for.
+/// Plots lines over a common x axis. The y axis is logarithmic, because the plot is meant to show stalls.
 pub fn lines(file: &str, title: &str, note: &str, lines: &[Line]) -> Result<(), Error> {
     const HIGH: f64 = 300.0;
     let all = || lines.iter().flat_map(|line| &line.points);

@@ -1,7 +1,7 @@
-//! The data types beside Redis's: processor time of a request on large values, and bytes an element.
+//! Compares the data types with Redis's: CPU time per request on large values, and bytes per element.
 //!
-//! Requests come from `redis-benchmark` (or REDIS_BENCHMARK), which draws the element of each one: 1 shard, 50 connections, pipeline 16, server and
-//! load on a processor each.
+//! Requests come from `redis-benchmark` (or REDIS_BENCHMARK), which picks a random element for each. The setup is 1
+//! shard, 50 connections and pipeline 16, with the server and the generator on separate CPUs.
 
 use crate::conn::{Conn, encode_into};
 use crate::load::read_redis_benchmark;
@@ -10,20 +10,20 @@ use crate::stats::{Table, median, shown};
 use crate::{Error, Options, proc};
 use std::process::{Command, Stdio};
 
-/// Elements of the large values.
+/// Number of elements in a large value.
 const ELEMENTS: u64 = 1_000_000;
 const REQUESTS: u64 = 1_000_000;
 const PIPELINE: u64 = 16;
 const ONE_SHARD: Setup = Setup { shards: 1, cpus: Cpus::Only(0), core_endpoints: false };
 
-/// A command, and what fills the server before it.
+/// A command to measure, and the command that fills the server first.
 struct Request {
     name: &'static str,
-    /// `N` in it is the number of an element. Nothing: the value is small.
+    /// The fill command, in which `N` stands for the element's number. Empty if nothing is filled.
     fill: &'static str,
-    /// `__rand_int__` in it is drawn for each request.
+    /// The measured command. `__rand_int__` is replaced with a random number in each request.
     command: &'static str,
-    /// A part of the usual number of requests, for those that take long.
+    /// Divisor for the number of requests, for slow commands.
     part: u64,
     /// A Lua script, whose digest replaces `SHA` in the command.
     script: Option<&'static str>,
@@ -57,7 +57,7 @@ const HASH: &str = "HSET big field:N value:N";
 const ZSET: &str = "ZADD big N member:N";
 const LIST: &str = "RPUSH big element:N";
 const STREAM: &str = "XADD big N-1 field value:N";
-/// Places all over one degree by one: a number of six digits, and the same digits from behind.
+/// Spreads points over one square degree. The coordinates are a six-digit number and the same digits reversed.
 const GEO: &str = "GEOADD big 0.REVERSED 50.SIX member:N";
 
 const REQUESTS_OF_TYPES: &[Request] = &[
@@ -85,7 +85,7 @@ const REQUESTS_OF_TYPES: &[Request] = &[
     script("EVAL cjson", JSON_ROUND_TRIP, "EVALSHA SHA 0", 5),
 ];
 
-/// A value of many elements, or many values of a few.
+/// The values whose memory is measured: one value with many elements, or many small values.
 const VALUES: &[(&str, &str)] = &[
     ("sorted set", ZSET),
     ("set", SET),
@@ -106,7 +106,7 @@ pub fn fill(conn: &mut Conn, command: &str, count: u64) -> Result<(), Error> {
         let last = (count + 1).min(first + BATCH);
         let mut bytes = Vec::new();
         for n in first..last {
-            // Twelve digits, as redis-benchmark writes them, but for a number, which may not begin with zeros.
+            // Names have twelve digits, as redis-benchmark writes them. Plain numbers must not have leading zeros.
             let (number, name, six) = (n.to_string(), format!("{n:012}"), format!("{:06}", n % 1_000_000));
             let reversed: String = six.chars().rev().collect();
             let word = |word: &&str| match *word {
@@ -136,7 +136,7 @@ fn start(peer: &Peer, setup: &Setup, command: &str, count: u64) -> Result<(Runni
     Ok((running, conn))
 }
 
-/// Microseconds of processor time a request, and requests a second.
+/// Returns the CPU microseconds per request, and the requests per second.
 fn measure(peer: &Peer, request: &Request, elements: u64, requests: u64) -> Result<(f64, f64), Error> {
     let path = program("REDIS_BENCHMARK", "redis-benchmark").ok_or("redis-benchmark is not on PATH")?;
     let (running, mut conn) = start(peer, &ONE_SHARD, request.fill, elements)?;
@@ -160,7 +160,7 @@ fn measure(peer: &Peer, request: &Request, elements: u64, requests: u64) -> Resu
     Ok((cpu.as_secs_f64() * 1e6 / requests as f64, load.per_second))
 }
 
-/// `--types`
+/// Runs the `--types` benchmark.
 pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let part = if options.quick { 20 } else { 1 };
     let (elements, requests) = (options.keys.unwrap_or(ELEMENTS / part), options.requests.unwrap_or(REQUESTS / part));
@@ -192,7 +192,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `--type-memory`
+/// Runs the `--type-memory` benchmark.
 pub fn run_memory(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let count = options.keys.unwrap_or(if options.quick { ELEMENTS / 20 } else { ELEMENTS });
     let peers: Vec<&Peer> = peers.iter().filter(|peer| peer.kind != Kind::Pogocache).collect();

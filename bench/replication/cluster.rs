@@ -1,4 +1,5 @@
-//! A cluster of three primaries: the time from the kill of one to the first write of its slots, and the time to move slots under a writer.
+//! Benchmarks a cluster of three primaries: the time from killing one to the first write to its slots, and the time to
+//! migrate slots under a write load.
 
 use crate::cluster_support::{Cluster, Router, line_of, repeating};
 use crate::common::conn::encode_into;
@@ -44,7 +45,7 @@ fn for_all(node: &Node, keys: &[String], words: &[&str], expected: impl Fn(usize
     Ok(())
 }
 
-/// Atomically between Basalt nodes, with `redis-cli --cluster reshard` otherwise.
+/// Migrates slots: atomically between Basalt nodes, otherwise with `redis-cli --cluster reshard`.
 fn move_slots(cluster: &Cluster, from: usize, to: usize) {
     let source = &cluster.nodes[from];
     if source.is_basalt() {
@@ -62,7 +63,8 @@ fn move_slots(cluster: &Cluster, from: usize, to: usize) {
     });
 }
 
-/// Seconds there and back, and the slowest write in milliseconds. Every write checks the value that it replaces.
+/// Migrates slots to another node and back. Returns the total seconds and the slowest write in milliseconds. Every
+/// write checks the value that it replaces.
 fn reshard(kind: Kind, keys: &[String]) -> Result<[f64; 2], Error> {
     let cluster = Cluster::start(&[kind; 3], &[], &[]);
     for_all(&cluster.nodes[0], keys, &["SET", &value(0)], |_| "OK".into())?;

@@ -1,4 +1,4 @@
-//! The time from the kill of a primary that is written to until a write is accepted again, under three Sentinels.
+//! Measures failover time under three Sentinels, from killing a primary under write load to the next accepted write.
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::sentinels::BOUND;
@@ -9,10 +9,10 @@ use crate::{Error, Options, name};
 use std::time::{Duration, Instant};
 
 const KEYS: u64 = 10_000;
-/// When a Sentinel takes a primary for down.
+/// The Sentinels' `down-after-milliseconds`.
 const DOWN_AFTER_MS: u32 = 1000;
 
-/// Waits until one of the nodes takes a write.
+/// Waits until one of the nodes accepts a write.
 fn first_write(nodes: &[Node]) -> Result<(), Error> {
     let start = Instant::now();
     while start.elapsed() < BOUND {
@@ -27,7 +27,7 @@ fn first_write(nodes: &[Node]) -> Result<(), Error> {
     Err("no node takes writes".into())
 }
 
-/// Whose Sentinels, and their `refused-after-milliseconds`.
+/// The Sentinel implementations to compare, with their `refused-after-milliseconds`.
 const SENTINELS: [(Kind, Option<u32>); 3] =
     [(Kind::Redis, None), (Kind::Basalt(1), None), (Kind::Basalt(1), Some(300))];
 
@@ -43,7 +43,7 @@ fn measure(kind: Kind, (sentinel, refused_ms): (Kind, Option<u32>)) -> Result<f6
     let _sentinels = Sentinels::of([sentinel; 3], &primary, &replicas.iter().collect::<Vec<_>>(), &lines);
     let writers = Writers::new(primary.port, 4, 1, KEYS);
     std::thread::scope(|scope| {
-        // They end with the primary, which is an error to them.
+        // The writers stop with an error when the primary is killed.
         scope.spawn(|| drop(writers.run(&Until::Sent(u64::MAX))));
         let mut conn = Conn::open(primary.port);
         conn.ok("SET there 1");

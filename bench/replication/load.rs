@@ -1,5 +1,5 @@
-//! The writers: one thread, many connections, each with one pipeline of SETs under way, made beforehand. Every reply is `+OK`, so that
-//! replies are counted by their length.
+//! The write load: one thread with many connections, each with one pre-generated pipeline of SETs in flight. Every
+//! reply is `+OK`, so replies are counted by length.
 
 use crate::common::conn::{Conn, encode_into, wait_readable};
 use crate::common::{Rng, proc};
@@ -44,17 +44,17 @@ pub struct Writers {
     pub pipeline: usize,
     pub keys: u64,
     pub value_bytes: usize,
-    /// Different pipelines made beforehand; connections walk through them from places of their own.
+    /// Number of pre-generated pipelines. Each connection cycles through them from its own offset.
     pub pipelines: usize,
 }
 
-/// When the writers end.
+/// The condition on which the writers stop.
 pub enum Until<'a> {
     Sent(u64),
     Told(&'a AtomicBool),
 }
 
-/// What a run gave: when each pipeline was answered, and how long after it was sent, in nanoseconds.
+/// The result of a run, with the completion time and latency (ns) of each pipeline.
 pub struct Writes {
     pub requests: u64,
     pub took: Duration,
@@ -68,7 +68,7 @@ pub struct Latency {
 }
 
 impl Writes {
-    /// Of what was answered within this time.
+    /// Returns the latencies of the pipelines that completed between `from` and `to`.
     pub fn latency(&self, from: Instant, to: Instant) -> Latency {
         let within = self.answered.iter().filter(|(at, _)| *at >= from && *at <= to);
         let mut all: Vec<u64> = within.map(|(_, nanoseconds)| *nanoseconds).collect();

@@ -1,16 +1,17 @@
-//! Replication beside redis-server's: `cargo bench --bench replication -- [options]`.
+//! Compares replication with redis-server's: `cargo bench --bench replication -- [options]`.
 //!
 //! Method
-//! - groups take turns within each round, and each figure is the median over all rounds
-//! - all primaries are filled before the first round and stay; replicas start empty, with `repl-diskless-sync yes` and no delay
-//!   everywhere, and load as `--load` says everywhere
-//! - a sync takes from REPLICAOF's reply until the replica says `master_link_status:up`
-//! - memory of a primary is its resident set, and for a redis-server what its child copied on top, which that reports itself
-//! - in steady state the primary has one processor, the replica has the others, and the load generator goes where there is time left.
-//!   With few processors these three are short of them, and what a replica costs is what it takes away from the generator;
-//!   `--primary-share` makes the primary the slowest part, as it is with a processor for each
+//! - Groups take turns within each round, and each result is the median over all rounds.
+//! - All primaries are filled before the first round and keep running. Replicas start empty. Every node uses
+//!   `repl-diskless-sync yes` without a delay, and the load mode given by `--load`.
+//! - A sync is timed from the reply to REPLICAOF until the replica reports `master_link_status:up`.
+//! - A primary's memory is its resident set. For redis-server, the copy-on-write size that it reports is added.
+//! - In steady state the primary has one CPU, the replica has the others, and the load generator is unpinned. With few
+//!   CPUs the three compete, so a replica's apparent cost is the CPU time that it takes from the generator.
+//!   `--primary-share` makes the primary the bottleneck, as it is when each has its own CPU.
 //!
-//! Basalt is what cargo built, or BASALT_TEST_SERVER; the peer is `redis-server`, or REDIS_SERVER (a valkey-server may be named).
+//! Basalt is cargo's build, or BASALT_TEST_SERVER. The peer is `redis-server`, or REDIS_SERVER, which may name a
+//! valkey-server.
 
 mod cluster;
 mod failover;
@@ -19,9 +20,9 @@ mod places;
 mod steady;
 mod sync;
 
-// Starting nodes, the raw client and the reader of /proc of the black-box tests; medians and tables of the comparison.
+// Shared code: node start-up, the raw client and the /proc reader from the tests, and statistics from `compare`.
 #[path = "../../tests/cluster/support.rs"]
-#[allow(dead_code)] // the benchmark uses a part
+#[allow(dead_code)] // only partly used
 mod cluster_support;
 #[path = "../../tests/common/mod.rs"]
 mod common;
@@ -36,7 +37,7 @@ pub type Error = Box<dyn std::error::Error>;
 
 pub const VALUE_BYTES: usize = 64;
 
-/// What the command line asks for.
+/// The command-line options.
 pub struct Options {
     pub rounds: usize,
     pub keys: u64,
@@ -45,7 +46,7 @@ pub struct Options {
     pub shards: usize,
     pub load: String,
     pub without_redis: bool,
-    /// Percent of one processor.
+    /// The primary's CPU limit, in percent of one CPU.
     pub primary_share: Option<u64>,
 }
 
@@ -56,11 +57,11 @@ fn command() -> Command {
     };
     Command::new("replication")
         .about("Measures replication of Basalt and redis-server")
-        .arg(number("rounds", "Rounds a figure is the median of (default 5)"))
+        .arg(number("rounds", "Number of rounds; results are medians (default 5)"))
         .arg(number("keys", "Keys of a full sync (default 1000000)"))
         .arg(number("clients", "Connections that write during a sync (default 50)"))
         .arg(number("requests", "Writes of a run in steady state (default 3000000)"))
-        .arg(number("shards", "Shards of a Basalt in a sync (default: one for each processor)"))
+        .arg(number("shards", "Basalt's shards in a sync (default: one per CPU)"))
         .arg(
             Arg::new("load")
                 .long("load")
@@ -72,7 +73,7 @@ fn command() -> Command {
         .arg(flag("sync", "Only: full syncs, at rest and with clients that write"))
         .arg(flag("steady", "Only: a write load with and without a replica"))
         .arg(
-            number("primary-share", "Hold the primary's serving thread to N percent of a processor in steady state")
+            number("primary-share", "Limit the primary's serving thread to N percent of a CPU in steady state")
                 .value_parser(value_parser!(u64).range(1..=90)),
         )
         .arg(flag("without-redis", "Leave redis-server out of the steady state: to compare two builds"))

@@ -1,16 +1,16 @@
-//! Which processors threads may use, and how much of them.
+//! CPU affinity and CPU-time limits for the benchmark's threads.
 
 use crate::Error;
 use std::fs;
 use std::io;
 use std::ops::Range;
 
-/// Where the threads of a run may be.
+/// The CPUs assigned to each part of a run.
 pub struct Places {
     pub primary: Range<usize>,
     pub replica: Range<usize>,
-    /// The load generator goes wherever there is time left. On one processor with the replica it would get half of that however little the
-    /// replica needs, and the figures would say what the scheduler does.
+    /// The load generator may use any CPU. Pinned to the replica's CPU it would get half of it, however little the
+    /// replica needs, and the results would measure the scheduler.
     pub generator: Range<usize>,
 }
 
@@ -26,7 +26,7 @@ fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, |n| n.get())
 }
 
-/// The threads that a process has, with their names.
+/// Returns the IDs and names of a process's threads.
 fn threads(pid: u32) -> Result<Vec<(libc::pid_t, String)>, Error> {
     let mut threads = Vec::new();
     for task in fs::read_dir(format!("/proc/{pid}/task"))? {
@@ -37,7 +37,7 @@ fn threads(pid: u32) -> Result<Vec<(libc::pid_t, String)>, Error> {
     Ok(threads)
 }
 
-/// Limits all threads that a process has now, and those they start, to some processors.
+/// Pins a process's current threads, and any that they start, to the given CPUs.
 pub fn pin(pid: u32, processors: &Range<usize>) -> Result<(), Error> {
     threads(pid)?.into_iter().try_for_each(|(thread, _)| pin_thread(thread, processors))
 }
@@ -55,18 +55,18 @@ fn pin_thread(thread: libc::pid_t, processors: &Range<usize>) -> Result<(), Erro
     Ok(())
 }
 
-/// Gives the threads of that name a share of one processor, wherever it is, no less and no more: as much slower a processor of their own.
-/// What else runs has the rest, as it would have with more processors.
+/// Gives the named threads exactly `percent` of one CPU, which simulates a slower dedicated CPU. Other threads get the
+/// remaining time, as they would on a machine with more CPUs.
 pub fn hold(pid: u32, named: &str, percent: u64) -> Result<(), Error> {
     const PERIOD_NS: u64 = 10_000_000;
     for (thread, _) in threads(pid)?.into_iter().filter(|(_, name)| name.starts_with(named)) {
-        // The kernel guarantees time to threads only that may be anywhere.
+        // SCHED_DEADLINE requires that the thread may run on every CPU.
         pin_thread(thread, &(0..processors()))?;
         // SAFETY: plain numbers, and all zeros are valid.
         let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
         attributes.size = size_of::<libc::sched_attr>() as u32;
         attributes.sched_policy = libc::SCHED_DEADLINE as u32;
-        // Or the child that writes a redis-server's snapshot could not be made.
+        // Without this flag, redis-server could not fork its snapshot child.
         attributes.sched_flags = libc::SCHED_FLAG_RESET_ON_FORK as u64;
         attributes.sched_runtime = PERIOD_NS * percent / 100;
         attributes.sched_deadline = PERIOD_NS;

@@ -1,4 +1,5 @@
-//! A write load at full speed: what one replica costs the primary, and what applying costs the replica.
+//! Measures steady-state replication under a full write load: the cost of one replica to the primary, and the replica's
+//! cost of applying the stream.
 
 use crate::common::{Kind, Node, proc};
 use crate::load::{Until, Writers, fill};
@@ -22,13 +23,13 @@ struct Samples {
     rate: Vec<f64>,
     primary_cpu: Vec<f64>,
     replica_cpu: Vec<f64>,
-    /// Of the thread that serves clients.
+    /// CPU time per write of the thread that serves clients, without a replica.
     serving_alone: Vec<f64>,
     serving: Vec<f64>,
     behind_ms: Vec<f64>,
 }
 
-/// The name of the thread that serves a node's clients; the rest of a node is on other processors where there are enough.
+/// Returns the name of the thread that serves a node's clients. Given enough CPUs, the other threads run elsewhere.
 fn serving_thread(kind: Kind) -> &'static str {
     if kind == Kind::Redis { "redis-server" } else { "basalt-0-" }
 }
@@ -95,7 +96,7 @@ pub fn run(options: &Options) -> Result<(), Error> {
         }
     }
     if let Some(percent) = options.primary_share {
-        println!("the primary's serving thread has {percent} % of a processor at most");
+        println!("the primary's serving thread is limited to {percent} % of a CPU");
     }
     println!(
         "{} SETs of {} bytes over {CONNECTIONS} connections, {PIPELINE} at a time; {} rounds",
@@ -113,7 +114,7 @@ pub fn run(options: &Options) -> Result<(), Error> {
         "replica",
         "serving thread alone",
         "with",
-        "behind at the end ms",
+        "final lag ms",
     ]);
     for (kind, samples) in kinds.iter().zip(&all) {
         let (alone, with) = (median(&samples.alone_rate), median(&samples.rate));

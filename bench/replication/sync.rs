@@ -1,5 +1,5 @@
-//! A full sync of a filled primary to an empty replica: how long it takes at rest; with clients that write, also what they notice of it
-//! and what it costs the primary in memory.
+//! Measures a full sync from a filled primary to an empty replica: its duration when idle and under writes, the
+//! writers' latency, and the primary's peak memory.
 
 use crate::common::node::Info;
 use crate::common::{Kind, Node, proc};
@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const BOUND: Duration = Duration::from_secs(300);
-/// How long the writers write before the sync begins, for their latencies without one.
+/// How long the writers run before the sync begins, to measure their baseline latency.
 const LEAD: Duration = Duration::from_secs(1);
 
 const DIRECTIVES: &[(&str, &str)] = &[("repl-timeout", "60"), ("client-output-buffer-limit", "replica 0 0 0")];
 
-/// An empty replica of this primary; how long until its link is up.
+/// Syncs a new empty replica from `primary`. Returns the start time and the time at which the link came up.
 fn sync(primary: &Node, replica: Kind, load: &str) -> Result<(Instant, Instant), Error> {
     let replica = Node::start(replica, &[DIRECTIVES, &[("repl-diskless-load", load)]].concat());
     let start = Instant::now();
@@ -41,7 +41,7 @@ struct Samples {
     memory: Vec<f64>,
 }
 
-/// A sync while clients write.
+/// Measures a sync while clients write.
 fn busy(primary: &Node, replica: Kind, options: &Options, samples: &mut Samples) -> Result<(), Error> {
     let stop = AtomicBool::new(false);
     let writers = Writers::new(primary.port, options.clients, 1, options.keys);
@@ -57,7 +57,7 @@ fn busy(primary: &Node, replica: Kind, options: &Options, samples: &mut Samples)
         Ok::<_, Error>((writes?, begun, synced?, most))
     })?;
     let (lead, during) = (writes.latency(begun, synced.0), writes.latency(synced.0, synced.1));
-    // What a child of a redis-server copied is in addition to the parent's pages; Basalt has no child, and says 0.
+    // Pages copied for redis-server's child are in addition to the parent's. Basalt does not fork, and reports 0.
     let copied = primary.info().number("rdb_last_cow_size").max(0) as u64;
     samples.busy_s.push((synced.1 - synced.0).as_secs_f64());
     samples.before_p99.push(lead.p99_ms);
