@@ -1,18 +1,19 @@
-//! Whether a history is strictly serialisable: whether its commands can be put in one order that agrees with what was replied, and
-//! in which no command stands before one that was answered before it was sent.
+//! Checks whether a history is strictly serialisable: whether its commands have a total order that explains all
+//! replies, and in which no command precedes one that was answered before it was sent.
 //!
-//! The search is that of Wing and Gong with the memory of Lowe: depth first over the commands that may come next, remembering pairs
-//! of (commands done, state) that led nowhere. It is exact; what keeps it short is
-//! - a command that may come next, and replied what it would reply now and what proves that it changed nothing, comes next without a
-//!   choice: it can stand there in every order in which it stands later
-//! - a write that would wipe out a value that a later reply still shows is never tried (values are unique, see `model`), nor one
-//!   that would touch what a transaction watches that is known to have gone through
-//! - a state from which one of the next replies cannot come about any more is left at once
-//! - of the commands that may come next only those are tried whose turn matters to the one that must be answered first, or to one
-//!   whose turn matters to that one, and so on (a stubborn set)
-//! - WATCH of a transaction that went through comes as late as it may, WATCH of one that was aborted as early as it may
+//! The search is Wing and Gong's, with Lowe's memoisation: depth first over the commands that may come next, caching
+//! the pairs of (commands done, state) that failed. It is exact. These rules prune it:
+//! - A candidate whose reply matches the current state and proves that it changed nothing is placed without branching.
+//!   Any valid order can be rearranged to have it there.
+//! - A write is not tried if it would overwrite a value that a later reply shows (values are unique, see `model`), or
+//!   touch a key watched by a transaction that is known to have succeeded.
+//! - A state is abandoned as soon as one of the next replies becomes impossible.
+//! - Only a stubborn set of candidates is tried: the command that was answered first, and the commands that
+//!   transitively conflict with it.
+//! - The WATCH of a successful transaction is placed as late as possible, and that of an aborted one as early as
+//!   possible.
 //!
-//! A search that takes too many steps decides nothing, and says so.
+//! A search that exceeds its budget returns [`Verdict::Undecided`].
 
 use crate::common::Rng;
 use crate::facts::Facts;
@@ -20,14 +21,14 @@ use crate::model::{Cmd, Data, Id, NONE, Out, SLOTS, Slots, Values, is_sink};
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// States that a search may visit. A window of a correct server takes some hundreds to some thousands.
+/// Maximum states that a search may visit. A window from a correct server takes hundreds to thousands.
 pub const BUDGET: usize = 3_000_000;
-/// States of the first attempt; each further one may visit twice as many. One that is stuck behind a bad choice made early would
-/// take ages to come back to it, where another order of trying finds its way at once.
+/// State budget of the first attempt. Each further attempt doubles it. Restarting with a different branch order escapes
+/// a bad early choice much faster than backtracking does.
 const FIRST_BUDGET: usize = 2_000;
-/// How far, in the order of events, the further attempts deviate from trying first what was answered first.
+/// How far, in event positions, later attempts may deviate from trying commands in reply order.
 const DEVIATION: usize = 30;
-/// Commands, in the order they were sent, whose replies are looked at ahead of their turn.
+/// Number of commands, in send order, whose replies are checked ahead of their turn.
 const LOOK_AHEAD: usize = 48;
 pub const MOST_CLIENTS: usize = 64;
 
@@ -37,14 +38,14 @@ pub struct Op {
     pub client: usize,
     pub database: u8,
     pub cmd: Cmd,
-    /// Places in one order of all sendings and receivings. No reply (of a client that was killed) is none.
+    /// Positions in the global order of send and receive events. `answered` is `None` if the client was killed first.
     pub sent: u64,
     pub answered: Option<u64>,
-    /// What was replied. Without a reply the command may have taken effect or not.
+    /// The reply. A command without a reply may or may not have taken effect.
     pub out: Option<Out>,
-    /// Commands of the same pipeline that take effect before this one, by their places in the history.
+    /// History indices of the commands in the same pipeline that must take effect before this one.
     pub after: Vec<usize>,
-    /// The WATCH that an EXEC stands under.
+    /// For an EXEC, the index of its WATCH.
     pub watch: Option<usize>,
 }
 
@@ -60,9 +61,9 @@ impl Op {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order, found after so many steps.
+    /// A valid order was found, after this many steps.
     Serialisable(usize),
-    /// There is none; the longest start of one that was found.
+    /// No valid order exists. Holds the longest valid prefix found.
     Violation(Vec<usize>),
     /// The budget is used up.
     Undecided(Vec<usize>),
@@ -71,20 +72,20 @@ pub enum Verdict {
 #[derive(Clone, Copy)]
 struct State {
     data: Data,
-    /// What each client watches.
+    /// The slots that each client watches.
     watched: [Slots; MOST_CLIENTS],
-    /// Clients of which a watched key was touched, a bit each.
+    /// Bitmask of the clients with a watched key that was touched.
     broken: u64,
-    /// Clients whose transaction under way is known to have gone through, a bit each: none of what they watch may be touched.
+    /// Bitmask of the clients whose current transaction is known to succeed. Their watched keys must not be touched.
     held: u64,
     /// How many of the late WATCHes are in force.
     late: usize,
 }
 
-/// What becomes of a WATCH.
+/// The outcome of the transaction that follows a WATCH.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Not a WATCH, or one whose transaction told nothing.
+    /// Not a WATCH, or the outcome is unknown.
     None,
     Held,
     Broken,
@@ -94,16 +95,16 @@ struct Search<'a> {
     ops: &'a [Op],
     values: &'a mut Values,
     fates: Vec<Fate>,
-    /// The commands yet to be placed, by `sent`, as a list with the head at `ops.len()`.
+    /// Linked list of the unplaced commands, ordered by `sent`. The head is at index `ops.len()`.
     next: Vec<usize>,
     prev: Vec<usize>,
     done: Vec<bool>,
-    /// WATCHes that come as late as they may, by `answered`; they are not in the list.
+    /// The WATCHes that are placed as late as possible, ordered by `answered`. They are not in the linked list.
     late: Vec<usize>,
-    /// Which commands are tried first: the lowest.
+    /// The branch priority of each command. The lowest is tried first.
     turns: Vec<u64>,
     facts: Vec<Facts>,
-    /// How many commands yet to be placed show a value, by its id.
+    /// For each value ID, the number of unplaced commands whose replies show it.
     needed: Vec<u32>,
     left: usize,
     marks: Vec<u128>,
@@ -114,7 +115,7 @@ struct Search<'a> {
     longest: Vec<usize>,
 }
 
-/// Judges a history that starts from `start`.
+/// Checks a history that begins in the state `start`.
 pub fn check(ops: &[Op], start: &Data, values: &mut Values, budget: usize) -> Verdict {
     let mut states = 0;
     let mut longest = Vec::new();
@@ -201,7 +202,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The commands that may come next: those sent before any that is left was answered.
+    /// Returns the commands that may come next: those sent before any unplaced command was answered.
     fn candidates(&self) -> Vec<usize> {
         let mut found = Vec::new();
         let mut first_answer = u64::MAX;
@@ -216,10 +217,10 @@ impl<'a> Search<'a> {
         found
     }
 
-    /// Those of the candidates that need to be tried: an order that exists can be rearranged to begin with one of them.
+    /// Returns the candidates that must be tried. Any valid order can be rearranged to begin with one of them.
     fn branches(&self, candidates: &[usize], state: &State) -> Vec<usize> {
         let Some(&first) = candidates.iter().min_by_key(|&&i| self.ops[i].deadline()) else { return Vec::new() };
-        // Whatever comes before the first of the set comes before `first`, so it was sent before that was answered.
+        // A command that precedes the set also precedes `first`, so it was sent before `first` was answered.
         let mut around = Vec::new();
         let mut at = self.next[self.ops.len()];
         while at != self.ops.len() && self.ops[at].sent < self.ops[first].deadline() {
@@ -245,15 +246,15 @@ impl<'a> Search<'a> {
         candidates.iter().copied().filter(|i| set.contains(i)).collect()
     }
 
-    /// What a command depends on, with what the late WATCHes watch that come into force before it.
+    /// Returns the slots that a command depends on, plus those of the late WATCHes that take effect before it.
     fn looks_at(&self, i: usize, state: &State) -> Slots {
         let late = self.late[state.late..].iter().take_while(|&&watch| self.ops[watch].deadline() < self.ops[i].sent);
         late.fold(self.facts[i].looks_at, |a, &watch| a | self.ops[watch].cmd.slots(self.ops[watch].database))
     }
 
     fn take(&mut self, i: usize) {
-        let (before, behind) = (self.prev[i], self.next[i]);
-        (self.next[before], self.prev[behind]) = (behind, before);
+        let (before, after) = (self.prev[i], self.next[i]);
+        (self.next[before], self.prev[after]) = (after, before);
         self.done[i] = true;
         self.done_mark ^= self.marks[i];
         self.left -= usize::from(!self.ops[i].optional());
@@ -267,15 +268,15 @@ impl<'a> Search<'a> {
     /// Undoes the last `take`.
     fn put_back(&mut self) {
         let Some(i) = self.order.pop() else { return };
-        let (before, behind) = (self.prev[i], self.next[i]);
-        (self.next[before], self.prev[behind]) = (i, i);
+        let (before, after) = (self.prev[i], self.next[i]);
+        (self.next[before], self.prev[after]) = (i, i);
         self.done[i] = false;
         self.done_mark ^= self.marks[i];
         self.left += usize::from(!self.ops[i].optional());
         self.facts[i].needs.iter().for_each(|&(_, id)| self.needed[id as usize] += 1);
     }
 
-    /// Puts the late WATCHes in force that were answered before `op` was sent; whether there were any.
+    /// Applies the late WATCHes that were answered before `op` was sent. Returns whether there were any.
     fn put_in_force(&self, state: &mut State, op: &Op) -> bool {
         let before = state.late;
         while let Some(&watch) = self.late.get(state.late).filter(|&&w| self.ops[w].deadline() < op.sent) {
@@ -287,7 +288,8 @@ impl<'a> Search<'a> {
         state.late != before
     }
 
-    /// The state behind a command, and whether it is one that needs no choice; nothing if it cannot come next.
+    /// Returns the state after command `i` and whether it can be placed without branching, or `None` if it cannot come
+    /// next.
     fn step(&mut self, i: usize, from: &State) -> Option<(State, bool)> {
         let (ops, client) = (self.ops, self.ops[i].client);
         let op = &ops[i];
@@ -309,7 +311,7 @@ impl<'a> Search<'a> {
         }
         let touched = op.cmd.run(op.database, &mut state.data, self.values, op.out.as_ref())?;
         if touched == 0 {
-            // One that might do something later, and reply the same or nothing, is kept in hand.
+            // A command that could have an effect later, with the same reply or none, still needs a branch.
             let idle = op.out.as_ref().map_or(op.cmd.only_looks(), |out| op.cmd.changed_nothing(out));
             return Some((state, !in_force && idle));
         }
@@ -317,7 +319,7 @@ impl<'a> Search<'a> {
         possible.then_some((state, false))
     }
 
-    /// Breaks the transactions that watch what was touched; whether none of them has gone through.
+    /// Aborts the transactions that watch the touched slots. Returns false if one of them is known to have succeeded.
     fn touch(state: &mut State, touched: Slots) -> bool {
         for (client, _) in state.watched.iter().enumerate().filter(|(_, watched)| **watched & touched != 0) {
             state.broken |= 1 << client;
@@ -337,14 +339,14 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Places all that needs no choice; how many those were.
+    /// Places all commands that need no branching, and returns their number.
     fn absorb(&mut self, state: &mut State) -> usize {
         let before = self.order.len();
         loop {
             let placed = self.order.len();
             for i in self.candidates() {
-                if let Some((behind, true)) = self.step(i, state) {
-                    *state = behind;
+                if let Some((after_step, true)) = self.step(i, state) {
+                    *state = after_step;
                     self.take(i);
                 }
             }
@@ -354,7 +356,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether each of the next replies can still come about: what it shows is there, or somebody may bring it.
+    /// Returns whether each upcoming reply is still possible: the value that it shows exists or can still be written.
     fn hopeful(&self, state: &State) -> bool {
         let mut looked = 0;
         let mut at = self.next[self.ops.len()];
@@ -369,7 +371,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Whether some command may run before `reader` and leave the slot so.
+    /// Returns whether some command can run before `reader` and leave `id` in `slot`.
     fn may_come(&self, reader: usize, slot: usize, id: Id) -> bool {
         let mut at = self.next[self.ops.len()];
         while at != self.ops.len() && self.ops[at].sent < self.ops[reader].deadline() {
@@ -391,9 +393,9 @@ impl<'a> Search<'a> {
             let mut branches = self.branches(&self.candidates(), &state);
             branches.sort_by_key(|&i| (self.ops[i].optional(), self.turns[i]));
             for i in branches {
-                let Some((behind, _)) = self.step(i, &state) else { continue };
+                let Some((after_step, _)) = self.step(i, &state) else { continue };
                 self.take(i);
-                if self.explore(behind) {
+                if self.explore(after_step) {
                     return true;
                 }
                 self.put_back();

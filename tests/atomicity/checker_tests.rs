@@ -1,4 +1,4 @@
-//! The checker itself, on histories made by hand: what it must find, and what it must let pass.
+//! Tests of the checker itself, on small constructed histories that it must accept or reject.
 
 use crate::checker::{BUDGET, Op, Verdict, check};
 use crate::common::conn::Reply;
@@ -22,13 +22,13 @@ impl History {
         self.values.id(text.as_bytes())
     }
 
-    /// A command sent and answered at these times, on a client of its own.
+    /// Adds a command that is sent and answered at these times, on its own client.
     fn op(&mut self, times: (u64, u64), cmd: Cmd, reply: Reply) -> usize {
         let out = heard(&cmd, &reply, &mut self.values);
         self.push(times.0, Some(times.1), cmd, Some(out))
     }
 
-    /// A command of a client that was dropped.
+    /// Adds a command whose client was dropped before the reply.
     fn lost(&mut self, sent: u64, cmd: Cmd) -> usize {
         self.push(sent, None, cmd, None)
     }
@@ -57,7 +57,7 @@ impl History {
         self.op(times, Cmd::MGet(vec![A, B]), Reply::Array(replies.to_vec()))
     }
 
-    /// WATCH and EXEC of one client, with a SET of A in the block.
+    /// Adds a WATCH and an EXEC from one client, with a SET of A in the block.
     fn transaction(&mut self, watch: (u64, u64), exec: (u64, u64), text: &str, done: bool) {
         let id = self.value(text);
         let watch = self.op(watch, Cmd::Watch(vec![A]), ok());
@@ -145,7 +145,7 @@ fn a_torn_mget_is_found() {
     h.passes();
 }
 
-/// Each of two MGETs may have seen a write that the other has not, but not both of them.
+/// Either MGET may see a write that the other misses, but they cannot both do so.
 #[test]
 fn two_orders_at_once_are_found() {
     let mut h = History::new();
@@ -186,7 +186,7 @@ fn a_flush_in_halves_is_found() {
     h.fails();
 }
 
-/// A flush replies the same whether there was anything or not; it must not be placed where it finds nothing just because it can be.
+/// A flush has the same reply whether or not it removed anything, so it must not be placed greedily on an empty state.
 #[test]
 fn a_flush_may_come_when_there_is_something() {
     let mut h = History::new();
@@ -213,7 +213,7 @@ fn a_lost_command_took_effect_or_not() {
     h.fails();
 }
 
-/// The half of a lost MSET.
+/// An MSET without a reply must not be half applied.
 #[test]
 fn a_lost_command_is_whole_all_the_same() {
     let mut h = History::new();
@@ -273,7 +273,7 @@ fn a_block_is_not_divided() {
     h.fails();
 }
 
-/// Commands of one pipeline on different cores may run in either order, those on the same key may not.
+/// Pipelined commands on different shards may run in either order. Commands on the same key may not.
 #[test]
 fn a_pipeline_keeps_the_order_of_a_key() {
     let mut h = History::new();
@@ -293,7 +293,7 @@ fn a_reply_that_no_command_gives_is_found() {
     h.fails();
 }
 
-/// A search that gets nowhere in its budget says so.
+/// A search that exhausts its budget is reported as undecided.
 #[test]
 fn a_budget_is_kept() {
     let mut h = History::new();

@@ -1,7 +1,8 @@
-//! Fifty clients driven by one loop: whoever has been answered in full sends next. The loop counts what it sends and receives, so
-//! that the history has one exact order of these.
+//! Drives fifty clients from one loop. A client sends its next unit once it has all its replies. The loop numbers every
+//! send and receive, so the history has an exact event order.
 //!
-//! A window ends when every script is through: then the commands of dropped clients are waited for, and all values are read.
+//! A window ends when every script is finished. The driver then waits for the commands of dropped clients, and reads
+//! all values.
 
 use crate::checker::{BUDGET, Op, Verdict, check};
 use crate::common::conn::{Conn, Reply, encode_into, escape, wait_readable};
@@ -11,8 +12,8 @@ use crate::workload::{Script, Slots, Take, Then, args, database_of, script};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Replies that may be waited for at the same time: enough to keep four cores in each other's way, and few enough for an exact
-/// search, which grows with the number of commands that overlap.
+/// Maximum outstanding replies: enough to make four shards contend, and few enough for the exact search, whose cost
+/// grows with the number of overlapping commands.
 const MOST_UNDER_WAY: usize = 10;
 
 struct Client {
@@ -20,7 +21,7 @@ struct Client {
     script: Script,
     /// The next unit to send.
     unit: usize,
-    /// Where its commands begin in the history.
+    /// The history index of the client's first command.
     first_op: usize,
     waiting: VecDeque<Take>,
 }
@@ -31,7 +32,7 @@ pub struct Tally {
     pub commands: usize,
     pub dropped: usize,
     pub aborted: usize,
-    /// The most states that the check of a window went through.
+    /// The largest number of states that checking any window visited.
     pub most_states: usize,
 }
 
@@ -44,13 +45,13 @@ pub struct Driver<'a> {
     clients: Vec<Client>,
     /// One connection in each database, for reading everything.
     readers: Vec<Conn>,
-    /// The history of the window under way.
+    /// The history of the current window.
     history: Vec<Op>,
-    /// What has been sent and received so far.
+    /// Number of send and receive events so far.
     events: u64,
     /// Addresses of dropped clients that the server may still know.
     dropped: Vec<String>,
-    /// What the databases held when the last window ended.
+    /// The contents of the databases at the end of the last window.
     held: Vec<Vec<Reply>>,
     pub tally: Tally,
 }
@@ -87,7 +88,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Runs one window and judges it.
+    /// Runs one window and checks it.
     pub fn window(&mut self) {
         let mut values = Values::new();
         let start = data(&self.held, &mut values);
@@ -121,7 +122,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Lets somebody send, as long as not too many wait, and takes what replies there are; whether anything is left to do.
+    /// Lets one client send if few enough replies are outstanding, and reads the available replies. Returns whether
+    /// work remains.
     fn send_and_receive(&mut self, values: &mut Values) -> bool {
         let waiting: usize = self.clients.iter().map(|client| client.waiting.len()).sum();
         let may_send = |client: &Client| client.waiting.is_empty() && client.unit < client.script.units.len();
@@ -130,7 +132,7 @@ impl<'a> Driver<'a> {
         if room && !ready.is_empty() {
             let i = ready[self.rng.below(ready.len())];
             self.send(i);
-            // A reply that waits to be noticed makes a command look longer under way than it was, and the search longer.
+            // Read replies promptly. A late read makes the command appear to overlap more, which slows the search.
             self.receive_within(Duration::ZERO, values);
             return true;
         }
@@ -190,7 +192,7 @@ impl<'a> Driver<'a> {
             match take {
                 Take::Agreed => {
                     let agreed = matches!(&reply, Reply::Simple(text) if text == b"OK" || text == b"QUEUED");
-                    assert!(agreed, "client {i} was told {reply:?} instead of OK or QUEUED");
+                    assert!(agreed, "client {i} got {reply:?} instead of OK or QUEUED");
                 }
                 Take::Reply(at) => {
                     let op = &mut self.history[client.first_op + at];
@@ -213,7 +215,7 @@ impl<'a> Driver<'a> {
         lines.collect::<Vec<_>>().join("\n")
     }
 
-    /// Waits until the server is rid of the dropped clients, and every core has done what they had asked of it.
+    /// Waits until the server has closed the dropped clients and every shard has run their commands.
     fn settle(&mut self) {
         let reader = &mut self.readers[0];
         let dropped = std::mem::take(&mut self.dropped);
@@ -221,16 +223,16 @@ impl<'a> Driver<'a> {
             let list = reader.cmd("CLIENT LIST").text();
             !dropped.iter().any(|address| list.contains(&format!("addr={address} ")))
         });
-        // A command may have been on its way to another core when its client went. A question that each core answers goes
-        // the same ways; the second is behind whatever the first has overtaken.
+        // A command may have been in flight to another shard when its client left. DBSIZE visits every shard over the
+        // same queues, and the second one follows anything that the first overtook.
         for _ in 0..2 {
             reader.ok("DBSIZE");
         }
     }
 
-    /// The last of the history: everything as it was found afterwards.
+    /// Appends the final state to the history as a snapshot read.
     fn note_end(&mut self, end: Data) {
-        // Commands of scripts that ended early, behind a dropped client's EXEC, were never sent.
+        // A script ends at a dropped client's EXEC, and nothing is planned after it.
         assert!(self.history.iter().all(|op| op.sent != u64::MAX), "every planned command is sent");
         self.history.push(Op {
             client: 0,
@@ -279,13 +281,13 @@ fn data(held: &[Vec<Reply>], values: &mut Values) -> Data {
     data
 }
 
-/// A history as a reader can follow it: the longest order found, then what fits nowhere behind it.
+/// Formats a history for a failure report: the longest order found, then the commands that could not be placed.
 pub fn report(ops: &[Op], start: &Data, longest: &[usize], values: &Values) -> String {
     let mut text = format!("at first: {}\n", show_data(start, values));
-    text += "what could be put in order (sent-answered client database: command -> reply):\n";
+    text += "longest valid order (sent-answered client database: command -> reply):\n";
     longest.iter().for_each(|&i| text += &show(&ops[i], values));
-    text += "what was left:\n";
-    // Most WATCHes take effect beside the order.
+    text += "unplaced commands:\n";
+    // Most WATCHes are applied outside the order.
     let is_left = |i: &usize| !longest.contains(i) && !matches!(ops[*i].cmd, Cmd::Watch(_));
     let mut left: Vec<usize> = (0..ops.len()).filter(is_left).collect();
     left.sort_by_key(|&i| ops[i].sent);

@@ -1,18 +1,18 @@
-//! What can be told of each command of a history before any order of them is tried.
+//! Facts about each command of a history that hold whatever the order.
 
 use crate::checker::Op;
 use crate::model::{Cmd, Id, KEYS, NONE, Out, SLOTS, Slots, Values, bit, is_sink, slot};
 
 pub struct Facts {
-    /// What its reply or its effect depends on; of an EXEC also what is watched.
+    /// The slots that its reply or effect depends on. For an EXEC, this includes the watched slots.
     pub looks_at: Slots,
-    /// What it may change, or touch in the sense of WATCH.
+    /// The slots that it may change, or touch in the sense of WATCH.
     pub may_touch: Slots,
-    /// What its reply says was in a slot when it ran: a value that only one command can have made, or nothing.
+    /// The slot contents that its reply proves: a value that only one command can have written, or no value.
     pub needs: Vec<(usize, Id)>,
-    /// The values of its own that it puts into slots.
+    /// The literal values that it writes to slots.
     puts: Vec<(usize, Id)>,
-    /// Slots into which it may bring values from elsewhere, or values made of others.
+    /// Slots to which it may write copied or derived values.
     carries_into: Slots,
     /// Slots which it may leave empty.
     empties: Slots,
@@ -93,7 +93,7 @@ impl Facts {
                 let shown = |id: Id| if id == NONE { Out::Nil } else { Out::Value(id) };
                 (0..SLOTS).for_each(|slot| self.need_shown(slot, &shown(data[slot]), values));
             }
-            // What a block reads behind its first write, it may have written itself.
+            // After its first write, a block may be reading its own writes.
             (Cmd::Exec(cmds), Out::List(items)) => {
                 let first_write = cmds.iter().position(|cmd| !cmd.only_looks()).unwrap_or(cmds.len());
                 for (cmd, item) in cmds.iter().zip(items).take(first_write + 1) {

@@ -1,6 +1,7 @@
-//! Whatever many clients do at once over keys of several cores looks as if one command ran after another.
+//! Checks that concurrent commands over keys on several shards appear to run one after another.
 //!
-//! `BASALT_ATOMICITY_SECONDS` (4) is how long random histories are made and judged; `BASALT_TEST_SEED` repeats what was sent.
+//! `BASALT_ATOMICITY_SECONDS` (default 4) sets how long random histories are generated and checked. `BASALT_TEST_SEED`
+//! repeats the same requests.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -26,7 +27,7 @@ fn seconds() -> Duration {
     Duration::from_secs(text.parse().expect("BASALT_ATOMICITY_SECONDS must be a number"))
 }
 
-/// Gives the cores other slots, again and again, until it is over; how often.
+/// Reassigns slots between shards repeatedly until `over` is set. Returns the number of moves.
 fn move_slots(server: &Server, seed: u64, over: &AtomicBool) -> usize {
     let (mut conn, mut rng, mut moves) = (server.conn(), Rng::new(seed), 0);
     while !over.load(Ordering::Relaxed) {
@@ -40,7 +41,7 @@ fn move_slots(server: &Server, seed: u64, over: &AtomicBool) -> usize {
     moves
 }
 
-/// Sets a flag when it goes, also when a test fails.
+/// Sets a flag on drop, even if the test fails.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -69,7 +70,8 @@ fn judge_histories(slots: Slots) {
     std::thread::scope(|scope| {
         let ends = Over(&over);
         let mover = (slots == Slots::Move).then(|| scope.spawn(|| move_slots(&server, seed, &over)));
-        // Which commands of a pipeline keep their order depends on the cores of their keys, which are known only if the node moves no slot by itself.
+        // Ordering within a pipeline depends on the shards of the keys, which are known only if automatic balancing is
+        // off.
         let config = server.conn().cmd("CONFIG GET shards-balance");
         let slots =
             if config.get("shards-balance").is_some_and(|mode| mode.text() != "no") { Slots::Move } else { slots };

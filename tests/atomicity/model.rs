@@ -1,28 +1,28 @@
-//! What the commands of the workload do, over a state small enough to be searched: two databases of a few keys, every value a number.
+//! A model of the workload's commands, over a state small enough to search: two databases with a few keys each.
 //!
-//! Values are interned: a state is a fixed array of ids, copied and compared in a few instructions. Nearly every value is written
-//! by one command only, so that a reply tells who wrote what it shows.
+//! Values are interned, so a state is a fixed array of IDs that is cheap to copy and compare. Nearly every value is
+//! written by only one command, so a reply identifies the write that it saw.
 
 use crate::common::conn::Reply;
 use std::collections::HashMap;
 
 /// The keys of the workload, at least two on each of four shards, two with a common hash tag.
 pub const KEYS: [&str; 10] = ["alpha", "mu", "delta", "beta", "tau", "zeta", "{t}one", "{t}two", "bits", "mask"];
-/// Keys from here on are only ever written over or looked at: what BITOP makes never gets into the others. So a value that
-/// has gone from the others cannot come back.
+/// Keys from this index on are only overwritten or read, so BITOP results never reach the other keys. A value that has
+/// disappeared from the other keys therefore cannot reappear.
 pub const FIRST_SINK: usize = 8;
 pub const DATABASES: usize = 2;
 pub const SLOTS: usize = DATABASES * KEYS.len();
 
-/// A key by its place in `KEYS`.
+/// An index into `KEYS`.
 pub type Key = u8;
 /// An interned value; zero is no value.
 pub type Id = u32;
 pub const NONE: Id = 0;
 
-/// A set of slots, a bit each.
+/// A bitmask of slots. A slot is one key in one database.
 pub type Slots = u32;
-/// The value of each slot; the second database behind the first.
+/// The value of each slot: the first database, then the second.
 pub type Data = [Id; SLOTS];
 
 pub fn slot(database: u8, key: Key) -> usize {
@@ -96,7 +96,7 @@ impl Values {
         id
     }
 
-    /// The sum, or nothing if the value is no number.
+    /// Returns the sum, or `None` if the value is not a number.
     fn add(&mut self, before: Id, more: i64) -> Option<(Id, i64)> {
         let number = if before == NONE { 0 } else { self.numbers[before as usize]? };
         let sum = number.checked_add(more)?;
@@ -158,11 +158,11 @@ pub enum Cmd {
     Keys,
     Watch(Vec<Key>),
     Exec(Vec<Cmd>),
-    /// Every value of both databases, read while nothing else goes on.
+    /// A read of every value in both databases while the server is otherwise idle.
     Snapshot,
 }
 
-/// What a reply says.
+/// A decoded reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Out {
     Ok,
@@ -177,11 +177,11 @@ pub enum Out {
     Values(Box<Data>),
     /// EXEC's nil.
     Aborted,
-    /// Anything that no command of the workload may say.
+    /// A reply that no command of the workload may give.
     Other(String),
 }
 
-/// The meaning of a reply to `cmd`.
+/// Decodes the reply to `cmd`.
 pub fn heard(cmd: &Cmd, reply: &Reply, values: &mut Values) -> Out {
     match (cmd, reply) {
         (_, Reply::Simple(text)) if text == b"OK" => Out::Ok,
@@ -213,7 +213,7 @@ fn heard_keys(items: &[Reply]) -> Option<Out> {
 }
 
 impl Cmd {
-    /// The keys named, each in the database given.
+    /// Returns the slots of the command's keys in `database`.
     pub fn slots(&self, database: u8) -> Slots {
         let all = |keys: &[Key]| keys.iter().map(|&key| bit(database, key)).fold(0, |a, b| a | b);
         match self {
@@ -273,7 +273,7 @@ impl Cmd {
                 Out::List(items) => cmds.iter().zip(items).all(|(cmd, item)| cmd.changed_nothing(item)),
                 other => *other == Out::Aborted,
             },
-            // These reply the same whether there was something to do or not; the others always have something.
+            // These have the same reply whether or not they changed anything. The writes below always change something.
             Cmd::FlushDb | Cmd::FlushAll | Cmd::SwapDb | Cmd::BitOp(..) => false,
             Cmd::Set(..) | Cmd::GetSet(..) | Cmd::Append(..) | Cmd::MSet(_) => false,
             Cmd::Get(_) | Cmd::MGet(_) | Cmd::Exists(_) | Cmd::DbSize | Cmd::Keys | Cmd::Watch(_) | Cmd::Snapshot => {
@@ -282,12 +282,13 @@ impl Cmd {
         }
     }
 
-    /// Runs it on `data` and returns the slots that it touched in the sense of WATCH; nothing if `want` is not what it would say.
+    /// Runs the command on `data` and returns the slots that it touched in the sense of WATCH, or `None` if its reply
+    /// would differ from `want`.
     pub fn run(&self, database: u8, data: &mut Data, values: &mut Values, want: Option<&Out>) -> Option<Slots> {
         let at = |key: Key| slot(database, key);
         let says = |out: Out| want.is_none_or(|want| *want == out);
         let value = |id: Id| if id == NONE { Out::Nil } else { Out::Value(id) };
-        // Puts a value into a slot: what most writing comes down to.
+        // Stores a value in a slot, which is all that most writes do.
         let put = |data: &mut Data, key: Key, id: Id| {
             data[at(key)] = id;
             bit(database, key)
@@ -411,7 +412,7 @@ fn carry(data: &mut Data, from: usize, to: usize) -> Slots {
     1 << from | 1 << to
 }
 
-/// A key that is watched in one database is touched when either database had it.
+/// Swaps the databases. A watched key counts as touched if it existed in either database.
 fn swap(data: &mut Data) -> Slots {
     let (first, second) = data.split_at_mut(KEYS.len());
     first.swap_with_slice(second);
@@ -419,7 +420,7 @@ fn swap(data: &mut Data) -> Slots {
     either | either << KEYS.len()
 }
 
-/// The keys that a database has, as bits from zero on.
+/// Returns a bitmask, starting at bit 0, of the keys that exist in a database.
 fn present(data: &Data, database: u8) -> Slots {
     (0..KEYS.len()).filter(|&k| data[slot(database, k as Key)] != NONE).fold(0, |a, k| a | 1 << k)
 }

@@ -1,5 +1,5 @@
-//! Single promises, each with a load of its own: an MSET is seen whole or not at all, a block of a client that goes runs whole or not
-//! at all, and money is neither made nor lost.
+//! Atomicity guarantees that each have their own workload: an MSET is seen entirely or not at all, the block of a
+//! disconnecting client runs entirely or not at all, and transfers conserve money.
 
 use crate::common::conn::{Conn, Reply, encode_into};
 use crate::common::{Rng, Server, seed, wait_until};
@@ -22,7 +22,7 @@ fn pipeline(requests: &[Vec<String>]) -> Vec<u8> {
     bytes
 }
 
-/// Counts a thread out when it ends in whatever way, so that the others do not wait for one that has failed.
+/// Decrements the thread count on drop, so that other threads do not wait for one that has panicked.
 struct Ends<'a>(&'a AtomicUsize);
 
 impl Drop for Ends<'_> {
@@ -31,7 +31,7 @@ impl Drop for Ends<'_> {
     }
 }
 
-/// Several clients write all keys at once, each MSET the same value everywhere; whoever reads finds one value.
+/// Several clients write all keys, each MSET with a single value. Every reader must see one value across all keys.
 #[test]
 fn mget_never_sees_half_an_mset() {
     const KEYS: usize = 12;
@@ -69,13 +69,13 @@ fn mget_never_sees_half_an_mset() {
                     seen += usize::from(values[0] != last);
                     last = values[0].clone();
                 }
-                assert!(seen > 1, "nobody wrote meanwhile");
+                assert!(seen > 1, "no concurrent write was seen");
             });
         }
     });
 }
 
-/// A client sends a block and goes without waiting. DBSIZE makes the block one that asks every core in between.
+/// A client sends a block and disconnects without waiting. DBSIZE makes the block visit every shard midway.
 #[test]
 fn a_block_is_whole_when_its_client_goes() {
     const ROUNDS: usize = 300;
@@ -122,7 +122,7 @@ fn sum(conn: &mut Conn) -> i64 {
     balances.iter().map(|balance| balance.text().parse::<i64>().expect("a balance")).sum()
 }
 
-/// One transfer; whether it went through. A client that is not patient goes somewhere on the way, and its connection with it.
+/// Attempts one transfer and returns whether it committed. Unless `patient`, the client disconnects at a random step.
 fn transfer(conn: &mut Conn, rng: &mut Rng, patient: bool) -> bool {
     let from = rng.below(ACCOUNTS);
     let to = (from + 1 + rng.below(ACCOUNTS - 1)) % ACCOUNTS;

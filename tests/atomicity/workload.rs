@@ -1,16 +1,16 @@
-//! What the clients send in one window, made from a seed: commands alone and in pipelines, MULTI blocks with and without WATCH,
-//! Lua scripts, and clients that are dropped without their replies being read.
+//! Generates the requests of one window from a seed: single commands, pipelines, MULTI blocks with and without WATCH,
+//! Lua scripts, and clients that disconnect without reading their replies.
 
 use crate::common::{Rng, shard_of};
 use crate::model::{BitOp, Cmd, FIRST_SINK, Id, KEYS, Key, Values};
 
 /// Units that a client sends in a window, so that a window of 50 clients has some 300 commands.
 const UNITS: usize = 4;
-/// One unit in so many ends with the client being dropped.
+/// On average, one in this many units ends with the client being dropped.
 const DROPPED_ONE_IN: usize = 150;
-/// One command in so many is about whole databases.
+/// On average, one in this many commands operates on whole databases.
 const WIDE_ONE_IN: usize = 60;
-/// The number of shards that a pipeline's commands are told apart by.
+/// The shard count, which determines which commands of a pipeline are ordered.
 pub const SHARDS: usize = 4;
 
 /// Runs the commands in ARGV, each preceded by its length, and replies as EXEC would.
@@ -23,46 +23,46 @@ const RUN_COMMANDS: &str = "local replies, at = {}, 1
 
 pub type Args = Vec<Vec<u8>>;
 
-/// A command that the checker will hear of.
+/// A command that is recorded for the checker.
 pub struct Planned {
     pub cmd: Cmd,
-    /// Commands of the same script, by their places in it.
+    /// Indices of earlier commands in the same script that must take effect first.
     pub after: Vec<usize>,
     pub watch: Option<usize>,
 }
 
-/// What a reply is for.
+/// How a reply is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Take {
-    /// It only says that the server went along: OK or QUEUED.
+    /// A plain acknowledgement: OK or QUEUED.
     Agreed,
-    /// It is the reply to the script's command of this number.
+    /// The reply to the script's command with this index.
     Reply(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Then {
     Read,
-    /// The connection is closed behind the requests.
+    /// The connection is closed after the requests.
     Close,
-    /// It is reset.
+    /// The connection is reset after the requests.
     Reset,
 }
 
-/// Requests that go out together; the next unit is sent when all of their replies are there.
+/// Requests that are sent together. The next unit is sent when all their replies have arrived.
 pub struct Unit {
     pub requests: Vec<Args>,
     pub takes: Vec<Take>,
     pub then: Then,
 }
 
-/// What one client sends in one window.
+/// The requests of one client in one window.
 pub struct Script {
     pub planned: Vec<Planned>,
     pub units: Vec<Unit>,
 }
 
-/// Whether slots change their shards beside the clients.
+/// Whether slots move between shards during the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slots {
     Stay,
@@ -79,13 +79,13 @@ pub struct Maker<'a> {
     slots: Slots,
     database: u8,
     values: &'a mut Values,
-    /// What every value of this script begins with, and how many there are.
+    /// The prefix of every value in this script. `written` counts the values.
     prefix: String,
     written: usize,
     script: Script,
 }
 
-/// The script of one client in one window: the same for the same seed.
+/// Returns the script of one client in one window. It is deterministic for a given seed.
 pub fn script(seed: u64, window: usize, client: usize, slots: Slots, values: &mut Values) -> Script {
     let mut rng = Rng::new(seed ^ (window as u64) << 20 ^ client as u64);
     rng.next();
@@ -107,7 +107,7 @@ impl Maker<'_> {
         self.rng.below(KEYS.len()) as Key
     }
 
-    /// Different keys, few or many.
+    /// Returns a random number of distinct keys.
     fn keys(&mut self) -> Vec<Key> {
         let count = 1 + self.rng.below(4);
         let mut keys: Vec<Key> = Vec::new();
@@ -130,7 +130,7 @@ impl Maker<'_> {
         }
     }
 
-    /// A value that nobody else writes.
+    /// Returns a value that no other command writes.
     fn value(&mut self) -> Id {
         self.written += 1;
         self.values.id(format!("{}{};", self.prefix, self.written).as_bytes())
@@ -214,7 +214,7 @@ impl Maker<'_> {
             6 | 7 => {
                 let watch = self.watch();
                 let mut cmds = self.block();
-                // What runs under a WATCH is mostly about what is watched.
+                // A block under WATCH usually reads the watched keys.
                 match &self.script.planned[watch].cmd {
                     Cmd::Watch(keys) if !self.rng.chance(3) => cmds.insert(0, Cmd::MGet(keys.clone())),
                     _ => {}
@@ -234,8 +234,9 @@ impl Maker<'_> {
         (0..count).map(|_| self.command()).collect()
     }
 
-    /// A Lua script, which the checker takes for a transaction. It declares the keys of all its commands or only of the
-    /// first few, and in that case begins with a write, which must be undone if a later key is held by another client.
+    /// Adds a Lua script, which the checker treats as a transaction. It declares the keys of all its commands or of
+    /// only the first few. In the second case it begins with a write, which must be undone if another client holds a
+    /// later key.
     fn eval(&mut self, then: Then) {
         let mut cmds = self.block();
         let mut declaring = cmds.len();
@@ -277,16 +278,16 @@ impl Maker<'_> {
         self.push(requests, takes, then);
     }
 
-    /// A WATCH and perhaps a look at what is watched, each answered before the transaction begins.
+    /// Adds a WATCH and possibly a read of the watched keys. Each is answered before the transaction begins.
     fn watch(&mut self) -> usize {
         let mut keys = self.keys();
-        // Keys are hot: few transactions that watch many of them would go through.
+        // The keys are hot, so a transaction that watches many of them would rarely commit.
         keys.truncate(2);
         self.pipeline(vec![Cmd::Watch(keys.clone())], Then::Read);
         let watch = self.script.planned.len() - 1;
         match self.rng.below(4) {
             0 => self.pipeline(vec![Cmd::MGet(keys)], Then::Read),
-            // A write of one's own breaks a transaction as anyone's does.
+            // The client's own write aborts its transaction, like any other client's.
             1 if self.rng.chance(3) => {
                 let cmd = self.command();
                 self.pipeline(vec![cmd], Then::Read);
@@ -301,7 +302,7 @@ impl Maker<'_> {
         requests.extend(cmds.iter().map(|cmd| args(cmd, self.values)));
         let mut takes = vec![Take::Agreed; requests.len()];
         if self.rng.chance(3) {
-            // One request at a time; one that is dropped is dropped before its EXEC or behind it.
+            // Send one request at a time. A dropped client disconnects either before or after its EXEC.
             let dropped_early = then != Then::Read && self.rng.chance(2);
             let last = requests.len() - 1;
             for (i, request) in requests.drain(..).enumerate() {
@@ -320,10 +321,10 @@ impl Maker<'_> {
     }
 }
 
-/// Whether two commands of a pipeline take effect in the order they were sent in: those about one key each, on different keys,
-/// need not; all others do. Where slots move, any keys may be of one shard.
+/// Returns whether two pipelined commands must take effect in the order sent. All must, except single-key commands on
+/// different keys. If slots move, any keys may be on one shard.
 fn in_order(first: &Cmd, second: &Cmd, database: u8, placed: Slots) -> bool {
-    let one_core = |cmd: &Cmd| {
+    let one_shard = |cmd: &Cmd| {
         let slots = cmd.slots(0) | cmd.slots(1);
         let mut shards =
             (0..KEYS.len()).filter(|k| slots & (1 << k) != 0).map(|k| shard_of(KEYS[k].as_bytes(), SHARDS));
@@ -331,10 +332,10 @@ fn in_order(first: &Cmd, second: &Cmd, database: u8, placed: Slots) -> bool {
         first.is_some() && (placed == Slots::Move || shards.all(|shard| Some(shard) == first))
     };
     let meet = first.slots(database) & second.slots(database) != 0;
-    meet || !one_core(first) || !one_core(second)
+    meet || !one_shard(first) || !one_shard(second)
 }
 
-/// The request that a command is.
+/// Encodes a command as request arguments.
 pub fn args(cmd: &Cmd, values: &Values) -> Args {
     let name = |key: Key| KEYS[key as usize].as_bytes().to_vec();
     let value = |id: Id| values.bytes(id).to_vec();

@@ -1,4 +1,4 @@
-//! Commands that wait for a list, and WAIT, as clients see them.
+//! Black-box tests of the blocking list commands and WAIT.
 
 use crate::common::conn::{Conn, Reply, encode, encode_into};
 use crate::common::{Launch, Rng, Server, free_port, info_number, line_field, seed, shard_of, wait_until};
@@ -31,21 +31,22 @@ fn error(text: &str) -> Reply {
     Reply::Error(text.as_bytes().to_vec())
 }
 
-/// Sends a command that waits, and returns when it does.
+/// Sends a blocking command, and returns once the client is blocked.
 fn block(conn: &mut Conn, admin: &mut Conn, line: &str) {
     let before = info_number(admin, "blocked_clients");
     conn.send(&line.split(' ').collect::<Vec<_>>()).unwrap();
     wait_until("the client is blocked", || info_number(admin, "blocked_clients") == before + 1);
 }
 
-/// Nothing is left of anybody's waiting, here or on any core.
+/// Waits until no shard has any blocked-client state left.
 fn nobody_waits(admin: &mut Conn) {
     for field in ["blocked_clients", "total_blocking_keys", "clients_in_timeout_table"] {
         wait_until(field, || info_number(admin, field) == 0);
     }
 }
 
-/// In quadratic time this would take minutes: a client waits for very many keys, and a block over two cores makes all of them ready.
+/// A client blocks on very many keys, and a block over two shards makes all of them ready. A quadratic implementation
+/// would take minutes.
 #[test]
 fn very_many_keys() {
     const COUNT: usize = 50_000;
@@ -73,7 +74,7 @@ fn takes_at_once_or_waits() {
         let server = server(shards);
         let (mut admin, keys) = (server.conn(), keys());
         for key in &keys {
-            // Connections are spread over the cores, so these ask for keys of their own and of other cores.
+            // Connections are spread over the shards, so these cover both local and remote keys.
             for _ in 0..shards {
                 let mut conn = server.conn();
                 admin.ok(&format!("RPUSH {key} there"));
@@ -84,7 +85,7 @@ fn takes_at_once_or_waits() {
                 admin.ok(&format!("RPUSH {key} 12345"));
                 assert_eq!(conn.read().unwrap(), popped(key, "12345"));
                 assert_eq!(admin.cmd(&format!("EXISTS {key}")), Reply::Int(0));
-                assert_eq!(conn.cmd("PING"), Reply::Simple(b"PONG".to_vec()), "the client goes on");
+                assert_eq!(conn.cmd("PING"), Reply::Simple(b"PONG".to_vec()), "the client is still served");
             }
         }
         nobody_waits(&mut admin);
@@ -100,7 +101,7 @@ fn first_come_first_served() {
         for conn in &mut waiters {
             block(conn, &mut admin, &format!("BLPOP {key} 0"));
         }
-        // Two hang up, one of them rudely: the others move up.
+        // Two clients disconnect, one with a reset. The others move up in the queue.
         drop(waiters.remove(1));
         waiters.remove(3).reset();
         wait_until("both are gone", || info_number(&mut admin, "blocked_clients") == 10);
@@ -118,7 +119,7 @@ fn first_come_first_served() {
     nobody_waits(&mut admin);
 }
 
-/// Of several keys that a block has filled, who waits for more than one gets the first that is left.
+/// If a block fills several keys, a client that waits on more than one gets the first that is still non-empty.
 #[test]
 fn keys_filled_together_are_taken_one_after_the_other() {
     let server = server(1);
@@ -359,10 +360,10 @@ fn wait_for_replicas_that_are_not_there() {
     nobody_waits(&mut admin);
 }
 
-/// What many consumers were given, by value.
+/// How many times each value was delivered to the consumers.
 type Given = Arc<Mutex<HashMap<String, usize>>>;
 
-/// Lets the consumers end, also when something fails.
+/// Stops the consumers on drop, even if the test fails.
 struct Done<'a>(&'a AtomicBool);
 
 impl Drop for Done<'_> {
@@ -395,7 +396,8 @@ fn an_element_goes_on_over_all_cores() {
         let server = server(shards);
         let (mut admin, keys) = (server.conn(), keys());
         for round in 0..6 {
-            // Each waits for what the one before moves; the last takes it. Whose core is which changes with the round.
+            // Each client waits for the element that the previous one moves, and the last pops it. The shards rotate
+            // with each round.
             let mut conns: Vec<Conn> = (0..SHARDS).map(|_| server.conn()).collect();
             let key = |n: usize| &keys[(n + round) % SHARDS];
             for (n, conn) in conns.iter_mut().enumerate() {
@@ -429,7 +431,7 @@ fn moves_in_a_circle_end() {
     admin.cmd(&format!("RPUSH {} v", keys[0]));
     conns.iter_mut().for_each(|conn| assert_eq!(conn.read().unwrap(), bulk("v")));
     assert_eq!(list_of(&mut admin, &keys[0]), ["v"]);
-    // To itself.
+    // The source is also the destination.
     admin.cmd(&format!("DEL {}", keys[0]));
     for key in &keys {
         block(&mut conns[0], &mut admin, &format!("BLMOVE {key} {key} LEFT RIGHT 0"));
@@ -505,8 +507,8 @@ fn several_elements_serve_several() {
     nobody_waits(&mut admin);
 }
 
-/// As long as another command has the destination locked, the element stays where it is: whoever does not wait may take it, but nobody who waits
-/// behind.
+/// While another command has the destination locked, the element stays in the source. A non-blocking client may take
+/// it, but a later waiter may not.
 #[test]
 fn a_destination_that_is_locked_is_waited_for() {
     let port = free_port();
@@ -522,7 +524,8 @@ fn a_destination_that_is_locked_is_waited_for() {
         let mut waiter = on(core);
         block(&mut waiter, &mut admin, &format!("BLMOVE {source} {destination} LEFT RIGHT 0"));
         block(&mut behind, &mut admin, &format!("BLPOP {source} 0"));
-        // Both wait for the cores to wake up; then the block has the destination locked while it waits for answers.
+        // Both requests queue up while the shards sleep. The block then keeps the destination locked while it awaits
+        // replies.
         sleeper.send(&["DEBUG", "SLEEP", "0.1"]).unwrap();
         std::thread::sleep(Duration::from_millis(30));
         holder.send_raw(format!("MULTI\r\nLLEN {destination}\r\nCLIENT LIST\r\nEXEC\r\n").as_bytes()).unwrap();
@@ -549,14 +552,14 @@ fn a_destination_that_is_locked_is_waited_for() {
     nobody_waits(&mut admin);
 }
 
-/// One of the thousand.
+/// A blocked client.
 struct Waiting {
     conn: Conn,
     id: i64,
 }
 
-/// One thing after the other, so that who is given what is known exactly: the waiters of a key in their order, whoever of them has been killed, has
-/// hung up or has given up.
+/// Runs sequentially, so the expected deliveries are known exactly: a key's waiters are served in order, whichever of
+/// them have been killed, disconnected or timed out.
 #[test]
 fn a_thousand_are_served_in_their_order() {
     const WAITERS: usize = 1000;
@@ -621,7 +624,7 @@ fn a_thousand_are_served_in_their_order() {
     nobody_waits(&mut admin);
 }
 
-/// Takes elements in every way, and dies now and then.
+/// Consumes elements with a mix of commands, and occasionally resets its connection.
 fn consume_lists(
     server: u16,
     seed: u64,
@@ -643,7 +646,7 @@ fn consume_lists(
             _ => (format!("BLMOVE {key} {} LEFT RIGHT {timeout}", sinks[rng.below(sinks.len())]), None),
         };
         if rng.chance(25) {
-            // At most so many elements may be lost.
+            // A reset may lose up to two elements.
             deaths.fetch_add(2, Ordering::Relaxed);
             conn.send(&line.split(' ').collect::<Vec<_>>()).unwrap();
             std::mem::replace(&mut conn, Conn::open(server)).reset();
@@ -655,13 +658,13 @@ fn consume_lists(
         match (&reply, at) {
             (Reply::Array(items), Some(at)) => note(&items[at]),
             (Reply::Array(items), None) => items[1].items().iter().for_each(note),
-            // What was moved is looked for where it is.
+            // Moved elements are checked at their destination.
             (reply, _) => assert!(!reply.is_error(), "{line}: {reply:?}"),
         }
     }
 }
 
-/// Pushes in every way, and keeps the places busy where elements are moved to.
+/// Pushes with a mix of commands, and keeps the move destinations busy.
 fn produce_lists(server: u16, seed: u64, keys: &[String], sinks: &[String], values: usize) {
     let mut rng = Rng::new(seed);
     let mut conn = Conn::open(server);

@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP that wait, over keys of any core.
+//! Blocking XREAD and XREADGROUP, with keys on any shard.
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::{Server, info_number, shard_of, wait_until};
@@ -19,14 +19,14 @@ fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())
 }
 
-/// What XREAD answers with one entry `f v`.
+/// Returns XREAD's reply for a single entry `f v`.
 fn entry(key: &str, id: &str) -> Reply {
     let fields = Reply::Array(vec![bulk("f"), bulk("v")]);
     let entries = Reply::Array(vec![Reply::Array(vec![bulk(id), fields])]);
     Reply::Array(vec![Reply::Array(vec![bulk(key), entries])])
 }
 
-/// Sends a command that waits, and returns when it does.
+/// Sends a blocking command, and returns once the client is blocked.
 fn block(conn: &mut Conn, admin: &mut Conn, line: &str) {
     let before = info_number(admin, "blocked_clients");
     conn.send(&line.split(' ').collect::<Vec<_>>()).unwrap();
@@ -46,14 +46,14 @@ fn a_reader_gets_what_comes_after_it_asked() {
                     admin.cmd(&format!("XADD {key} 5-1 f old"));
                 }
                 block(&mut conn, &mut admin, &format!("XREAD BLOCK 0 STREAMS {} none $ $", key));
-                // Of no interest: another type, a deletion, and what was trimmed away at once.
+                // Deletions and entries that are trimmed immediately do not wake the reader.
                 admin.cmd(&format!("XDEL {key} 5-1"));
                 admin.cmd(&format!("XADD {key} MAXLEN 0 5-2 f gone"));
                 assert_eq!(info_number(&mut admin, "blocked_clients"), 1);
                 admin.cmd(&format!("XADD {key} 5-3 f v"));
                 assert_eq!(conn.read().unwrap(), entry(key, "5-3"));
-                assert_eq!(conn.cmd("PING"), Reply::Simple(b"PONG".to_vec()), "the client goes on");
-                // The ID that it waits behind is the one of the moment it asked.
+                assert_eq!(conn.cmd("PING"), Reply::Simple(b"PONG".to_vec()), "the client is still served");
+                // `$` is resolved when the command is received.
                 block(&mut conn, &mut admin, &format!("XREAD COUNT 1 BLOCK 0 STREAMS {key} $"));
                 admin.cmd("MULTI");
                 admin.cmd(&format!("XADD {key} 6-1 f v"));
@@ -113,7 +113,8 @@ fn consumers_share_what_comes() {
     }
 }
 
-/// Whatever takes the group away, with its stream or alone: its readers hear of it, those of the stream itself go on waiting.
+/// Removing a group, alone or with its stream, unblocks its readers with an error. Plain readers of the stream keep
+/// waiting.
 #[test]
 fn a_group_that_is_gone_ends_the_wait() {
     const NO_GROUP: &[u8] = b"NOGROUP No such key '";

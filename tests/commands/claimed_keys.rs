@@ -1,10 +1,10 @@
-//! The keys that a command is routed by, and locks, are those that it works on, whatever words its options, keys and members are. And what is
-//! longer than a node can hold is refused, whatever its configuration allows.
+//! Checks that a command is routed by, and locks, exactly the keys that it uses, even if keys or members look like
+//! options. Also checks that lengths beyond a node's hard limits are refused, whatever the configuration allows.
 
 use crate::common::conn::encode;
 use crate::common::{Kind, Node, Server, wait_until};
 
-/// An option's word is the value of another option, and the key behind it on another core than the source.
+/// An option name is used as another option's value, and the destination key is on a different shard from the source.
 #[test]
 fn results_are_stored_where_they_are_looked_for() {
     let primary = Node::start(Kind::Basalt(2), &[]);
@@ -30,7 +30,7 @@ fn results_are_stored_where_they_are_looked_for() {
     assert_eq!(read.items().len(), 1, "{read:?}");
     let asked = conn.cmd("COMMAND GETKEYS XREADGROUP GROUP streams streams STREAMS stream >").items();
     assert_eq!(asked.iter().map(|key| key.text()).collect::<Vec<_>>(), ["stream"]);
-    // A snapshot with a key on the wrong core is refused.
+    // A snapshot with a key on the wrong shard is refused.
     let replica = Node::start(Kind::Basalt(2), &[]);
     replica.replicate(primary.port);
     wait_until("the replica has the data", || {

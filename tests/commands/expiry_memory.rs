@@ -1,6 +1,6 @@
-//! Expiry, eviction under each policy, and SCAN's guarantee, as a client sees them.
+//! Black-box tests of expiry, eviction under each policy, and SCAN's guarantee.
 //!
-//! Which key is evicted is a matter of samples, so victims are judged by shares of large groups, never one by one.
+//! Eviction is based on sampling, so the tests compare survival rates of large groups of keys, never single keys.
 
 use crate::common::conn::{Conn, Reply, encode_into};
 use crate::common::{Server, info_number, wait_until};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const MIB: u64 = 1024 * 1024;
 
-/// Runs many commands in pipelines; how many replies were errors.
+/// Runs many commands in pipelines. Returns the number of error replies.
 fn pipeline(conn: &mut Conn, commands: impl Iterator<Item = Vec<String>>) -> usize {
     let mut errors = 0;
     let mut commands = commands.peekable();
@@ -98,12 +98,12 @@ fn expiry_in_other_databases() {
     }
 }
 
-/// A server with room for `ROOM_BYTES` over what it uses when empty.
+/// The memory that a limited server may use on top of its usage when empty.
 const ROOM_BYTES: u64 = 16 * MIB;
 const VALUE_BYTES: usize = 1000;
 /// Twice what fits.
 const FILL_KEYS: usize = 32_000;
-/// What a limit may be passed by: the memory of clients and of the insert under way.
+/// Allowed overshoot of the limit, for client buffers and the insert in progress.
 const OVERSHOOT_BYTES: u64 = 2 * MIB;
 
 fn limited(policy: &str) -> (Server, Conn) {
@@ -127,14 +127,14 @@ fn fill_with_ttl(conn: &mut Conn, prefix: &str, keys: usize, seconds: impl Fn(us
 #[track_caller]
 fn assert_within_limit(conn: &mut Conn) {
     let limit = info_number(conn, "maxmemory");
-    // The last insert may still be over it until the next command evicts for it.
+    // The last insert may exceed the limit until the next command triggers eviction.
     wait_until("used memory is within the limit", || {
         conn.cmd("SET trigger v");
         info_number(conn, "used_memory") <= limit + OVERSHOOT_BYTES
     });
 }
 
-/// How many of the keys are still there.
+/// Returns how many of the keys still exist.
 fn survivors(conn: &mut Conn, prefix: &str, keys: std::ops::Range<usize>) -> usize {
     let names: Vec<String> = keys.map(|i| format!("{prefix}:{i}")).collect();
     let count = |part: &[String]| {
@@ -152,7 +152,7 @@ fn noeviction_refuses_what_would_grow() {
     assert!(refused > FILL_KEYS / 4, "only {refused} refused");
     assert_within_limit(&mut conn);
     assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
-    // Over the limit, whatever is still free below it.
+    // Lower the limit so that the node is certainly over it.
     let used = info_number(&mut conn, "used_memory");
     conn.ok(&format!("CONFIG SET maxmemory {}", used - MIB));
     for denied in [
@@ -172,7 +172,7 @@ fn noeviction_refuses_what_would_grow() {
     ] {
         assert_eq!(conn.cmd(denied), oom(), "{denied}");
     }
-    // It counts as never executed.
+    // A refused command does not count as a call.
     let figures = conn.cmd("INFO commandstats").text();
     let getset = figures.lines().find(|line| line.starts_with("cmdstat_getset:")).expect("a line");
     assert!(getset.contains(":calls=0,") && getset.ends_with(",rejected_calls=1,failed_calls=0"), "{getset}");
@@ -205,14 +205,14 @@ fn noeviction_refuses_what_would_grow() {
     server.assert_healthy();
 }
 
-/// The hot half of the keys is used again after the cold one has been idle; more of it must survive.
+/// The hot half of the keys is read again after the cold half has been idle, so more of the hot half must survive.
 #[test]
 fn allkeys_lru_evicts_the_idle() {
     let (_server, mut conn) = limited("allkeys-lru");
     const KEYS: usize = 5000;
     fill(&mut conn, "cold", KEYS);
     fill(&mut conn, "hot", KEYS);
-    // The clock of Redis counts seconds.
+    // Redis's LRU clock has a resolution of one second.
     wait_until("the cold keys are idle", || conn.cmd("OBJECT IDLETIME cold:0").int() >= 2);
     assert_eq!(survivors(&mut conn, "hot", 0..KEYS), KEYS);
     pipeline(&mut conn, (0..KEYS).map(|i| command(["GET", &format!("hot:{i}")])));
@@ -254,7 +254,7 @@ fn allkeys_random_evicts_across_the_board() {
     assert!(held as u64 * VALUE_BYTES as u64 > ROOM_BYTES / 2, "far more was evicted than needed: {held} keys left");
 }
 
-/// With a volatile policy only keys that expire may go; without any left, the error of noeviction.
+/// Checks that a volatile policy evicts only keys with an expiry, and returns the OOM error once none is left.
 #[track_caller]
 fn only_volatile_keys_go(policy: &str) {
     let (_server, mut conn) = limited(policy);
@@ -295,7 +295,7 @@ fn volatile_ttl_spares_keys_without_expiry() {
 fn volatile_ttl_evicts_what_ends_soonest() {
     let (_server, mut conn) = limited("volatile-ttl");
     const KEYS: usize = 12_000;
-    // Alternating, so that age says nothing.
+    // TTLs alternate, so that a key's age does not predict its TTL.
     assert_eq!(fill_with_ttl(&mut conn, "k", KEYS, |i| if i % 2 == 0 { 1_000 } else { 1_000_000 }), 0);
     assert_eq!(fill_with_ttl(&mut conn, "last", 6000, |_| 2_000_000), 0);
     assert_within_limit(&mut conn);
@@ -317,20 +317,20 @@ fn a_skewed_key_space_is_not_evicted_early() {
     assert_eq!(survivors(&mut conn, "{one}", 0..keys), keys);
 }
 
-/// And once the budget is full it stays nearly full: no core evicts for the sake of another's share.
+/// Once the budget is full it stays nearly full: no shard evicts to reserve a share for another.
 #[test]
 fn a_skewed_key_space_fills_the_budget() {
     let (_server, mut conn) = limited("allkeys-lru");
     assert_eq!(fill(&mut conn, "{one}", FILL_KEYS), 0);
     assert_within_limit(&mut conn);
     let held = survivors(&mut conn, "{one}", 0..FILL_KEYS);
-    assert!(held * VALUE_BYTES > ROOM_BYTES as usize * 8 / 10, "only {held} keys of one core fit");
-    // The other core has next to nothing, and still takes writes.
+    assert!(held * VALUE_BYTES > ROOM_BYTES as usize * 8 / 10, "only {held} keys of one shard fit");
+    // The other shard is almost empty, and still accepts writes.
     assert_eq!(fill(&mut conn, "{other}", 200), 0);
     assert!(survivors(&mut conn, "{one}", 0..FILL_KEYS) > held * 9 / 10);
 }
 
-/// A limit below what is in use is met without any command's help: INFO alone looks at the node meanwhile, with a few buffers of its client.
+/// Lowering the limit evicts without any write. Only INFO runs meanwhile, and its client holds a few buffers.
 #[test]
 fn a_lowered_limit_is_met_at_once() {
     const BUFFER_BYTES: u64 = 32 * 1024;
@@ -361,13 +361,14 @@ fn info_counts_what_the_limit_counts() {
     }
 }
 
-/// Far more goes for each new value than one command may evict: writers wait for that, whichever core their values are for. Nobody is refused.
+/// Each new value needs far more eviction than one command may do. Writers wait for it, whichever shard owns their
+/// keys, and none is refused.
 #[test]
 fn large_values_in_place_of_small_ones_stay_within_the_limit() {
     const SMALL: usize = 100_000;
     const LARGE_BYTES: usize = 500_000;
     const WRITERS: usize = 3;
-    // What each writer has sent, and what is made of that.
+    // Each writer's request buffer, plus the value built from it.
     const SENT_BYTES: u64 = 2 * (WRITERS * LARGE_BYTES) as u64;
     for shards in ["1", "4"] {
         let server = Server::basalt(&["--shards", shards, "--maxmemory-policy", "allkeys-lru"]);
@@ -380,7 +381,7 @@ fn large_values_in_place_of_small_ones_stay_within_the_limit() {
             let value = "v".repeat(LARGE_BYTES);
             let last = (LARGE_BYTES - 1).to_string();
             let sent = (0..50).map(|i| command(["SET", &format!("sent:{writer}:{i}"), &value]));
-            // Next to nothing is sent of these.
+            // These create large values from tiny requests.
             let made = (0..150).map(|i| command(["SETRANGE", &format!("made:{writer}:{i}"), &last, "v"]));
             pipeline(&mut conn, made) + pipeline(&mut conn, sent)
         };
@@ -394,24 +395,25 @@ fn large_values_in_place_of_small_ones_stay_within_the_limit() {
                 most = most.max(info_number(&mut conn, "used_memory"));
             }
             for writer in writers {
-                assert_eq!(writer.join().unwrap(), 0, "nobody is refused");
+                assert_eq!(writer.join().unwrap(), 0, "no write is refused");
             }
         });
         println!("{shards} shards: {} KiB above the limit at most", most.saturating_sub(limit) / 1024);
-        // Each core may be amid other cores' commands.
+        // Each shard may be in the middle of other shards' commands.
         let at_work = shards.parse::<u64>().unwrap() * (MIB + LARGE_BYTES as u64);
         assert!(most <= limit + OVERSHOOT_BYTES + SENT_BYTES + at_work, "{} MiB above the limit", (most - limit) / MIB);
-        // Also without any command that would evict.
+        // Eviction must finish even without further writes.
         wait_until("used memory is below the limit", || info_number(&mut conn, "used_memory") <= limit + MIB / 4);
     }
 }
 
-/// Commands from another core wait for eviction when a pause begins, in which nothing is evicted: who reads does not wait behind them.
+/// A pause stops eviction while commands from another shard are waiting for it. Reads must not queue up after those
+/// commands.
 #[test]
 fn a_pause_while_memory_is_full_holds_up_no_reads() {
     const SMALL: usize = 100_000;
     const PAUSE_MS: u64 = 600_000;
-    // Many samples make eviction slow: the pause begins in the middle of it.
+    // Many samples make eviction slow, so the pause begins in the middle of it.
     let policy = "--maxmemory-policy allkeys-lru --maxmemory-samples 64";
     let args: Vec<&str> = ["--shards", "2"].into_iter().chain(policy.split(' ')).collect();
     let server = Server::basalt(&args);
@@ -419,7 +421,7 @@ fn a_pause_while_memory_is_full_holds_up_no_reads() {
     let small = "v".repeat(100);
     assert_eq!(pipeline(&mut conn, (0..SMALL).map(|i| command(["SET", &format!("small:{i}"), &small]))), 0);
     let limit = info_number(&mut conn, "used_memory") - 8 * MIB;
-    // Some clients are of the one core, some of the other.
+    // The clients are spread over both shards.
     let (mut writers, readers): (Vec<Conn>, Vec<Conn>) = (0..8).map(|_| (server.conn(), server.conn())).unzip();
     let mut made = Vec::new();
     (0..1000).for_each(|i| encode_into(&mut made, &["SETRANGE", &format!("{{a}}{i}"), "200000", "v"]));
@@ -454,7 +456,7 @@ fn deleting_everything_gives_the_memory_back() {
     }
 }
 
-/// Every tenth key stays, of all sizes mixed: hardly any memory is free by itself then.
+/// Every tenth key survives, with mixed sizes, so deletion alone frees almost no pages.
 #[test]
 fn the_few_keys_that_are_left_hold_on_to_little() {
     const KEYS: usize = 30_000;
@@ -468,7 +470,7 @@ fn the_few_keys_that_are_left_hold_on_to_little() {
         let full = server.rss();
         assert!(full > 150 * MIB);
         pipeline(&mut conn, (0..KEYS).filter(|i| i % 10 != 0).map(|i| command(["DEL", &format!("k:{i}")])));
-        // Most of what stays is what the process itself needs.
+        // Most of the remainder is the process's baseline.
         wait_until("most of the memory is given back", || server.rss() < full / 2);
         for i in (0..KEYS).step_by(10) {
             assert_eq!(conn.cmd(&format!("GET k:{i}")).text(), value(i));
@@ -511,7 +513,7 @@ fn scan_shows_a_small_data_set_in_one_page() {
         assert_eq!(conn.cmd("SCAN 0 TYPE nonsense"), Reply::Error(b"ERR unknown type name 'nonsense'".to_vec()));
         let (next, some) = page(&mut conn, "COUNT 4");
         assert!(next != "0" && some.len() == 4, "{next} {some:?}");
-        // It meets those whose time has passed, and so they go.
+        // SCAN removes the expired keys that it visits.
         conn.ok("DEBUG SET-ACTIVE-EXPIRE 0");
         for key in &keys[1..] {
             assert_eq!(conn.cmd(&format!("PEXPIRE {key} 5")), Reply::Int(1));
@@ -521,8 +523,8 @@ fn scan_shows_a_small_data_set_in_one_page() {
     }
 }
 
-/// Whatever is there from start to end of an iteration is returned at least once, while another client makes the tables grow
-/// and shrink.
+/// A key that exists for a whole iteration is returned at least once, while another client makes the tables grow and
+/// shrink.
 #[test]
 fn scan_returns_what_stays_while_other_keys_come_and_go() {
     const STABLE: usize = 5000;

@@ -1,4 +1,4 @@
-//! Fields of INFO move with the work that they count.
+//! Checks that INFO counters change with the work that they count.
 
 use crate::common::{Conn, Server, info_field, info_number, wait_until};
 

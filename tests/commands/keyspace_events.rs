@@ -1,4 +1,5 @@
-//! Keyspace notifications beside redis-server: the same commands must bring the same messages, in the same order.
+//! Compares keyspace notifications with redis-server's: the same commands must produce the same messages in the same
+//! order.
 
 use crate::common::conn::{Conn, Reply, encode_into, escape};
 use crate::common::{Rng, Server, on_path, seed, slot_of, wait_until};
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 
 const EVERYTHING: &str = "KEAmn";
 
-/// A server with a client that hears of all events of keys.
+/// A server with a client that subscribes to all keyspace events.
 struct Side {
     _server: Server,
     conn: Conn,
@@ -32,7 +33,8 @@ impl Side {
         commands.iter().map(|_| self.conn.read().unwrap()).collect()
     }
 
-    /// The messages so far, as channel and payload: up to those of writes to `markers`, of which there is one for each core.
+    /// Returns the messages so far as (channel, payload). It writes to `markers`, one key per shard, and reads until
+    /// their events arrive.
     fn events(&mut self, markers: &[String]) -> Vec<(String, String)> {
         let mut missing: Vec<&String> = markers.iter().collect();
         for marker in markers {
@@ -53,7 +55,8 @@ impl Side {
     }
 }
 
-/// `k` is a key, `K` another one, `v` a value, `n` a small number, `b` an offset, `t` a time, `dump` what DUMP gives.
+/// Command templates. `k` is a key, `K` another key, `v` a value, `n` a small number, `b` an offset, `t` a time, and
+/// `dump` a DUMP payload.
 const COMMANDS: &[&str] = &[
     "SET k v",
     "SET k n",
@@ -147,7 +150,7 @@ const COMMANDS: &[&str] = &[
     "BZMPOP 0.001 1 k MAX COUNT 9",
     "ZREMRANGEBYRANK k 0 n",
     "ZREMRANGEBYSCORE k 0 n",
-    // Any other range of names depends on how a set with several scores is built, in Redis by chance.
+    // With mixed scores, any other lexical range depends on the set's structure, which is random in Redis.
     "ZREMRANGEBYLEX k - +",
     "ZRANGESTORE K k 0 n",
     "ZUNIONSTORE K 2 k K",
@@ -172,8 +175,8 @@ const COMMANDS: &[&str] = &[
 struct Script {
     rng: Rng,
     tags: &'static [&'static str],
-    /// Whether keys may expire. A core looks whether one has when it hands it out to another, even if the command does not go on to look;
-    /// so where there are several cores, none does.
+    /// Whether keys may expire. A shard checks a key's expiry when it lends the key to another shard, even if the
+    /// command never reads it, so this is off with several shards.
     expires: bool,
     dump: Vec<u8>,
 }
@@ -217,7 +220,7 @@ impl Script {
     }
 }
 
-/// The messages of each key in their order; which key comes before which is left open between cores.
+/// Groups the messages by key, in order. The order of different keys is undefined across shards.
 fn by_key(events: &[(String, String)], together: bool) -> BTreeMap<String, Vec<(String, String)>> {
     let mut by_key: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
     for (channel, payload) in events {
@@ -277,7 +280,7 @@ fn keys_of_both_cores() {
     compare("2", tags, 3000);
 }
 
-/// The messages that have come, up to one that is published behind them.
+/// Publishes an end marker and returns the messages received before it.
 fn heard(conn: &mut Conn, subscriber: &mut Conn) -> Vec<(String, String)> {
     assert_eq!(conn.cmd("PUBLISH __key__:end x"), Reply::Int(1));
     let messages = std::iter::from_fn(|| {
@@ -329,7 +332,7 @@ fn the_setting_is_checked_and_shown_as_in_redis() {
     assert!(refused.ends_with("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."), "{refused}");
 }
 
-/// However fast keys change and however many listen, every subscriber hears of every change, in the order of each key.
+/// Every subscriber receives every change, in order per key, whatever the write rate and the number of subscribers.
 #[test]
 fn nothing_is_lost_under_load() {
     const CHANGES: usize = 20_000;
@@ -361,7 +364,7 @@ fn nothing_is_lost_under_load() {
     });
 }
 
-/// Expiry and eviction tell of keys that no command has named.
+/// Expiry and eviction produce events for keys that no command has named.
 #[test]
 fn keys_that_go_by_themselves() {
     let server = Server::basalt(&["--shards", "2", "--notify-keyspace-events", "Exe"]);
@@ -389,12 +392,12 @@ fn keys_that_go_by_themselves() {
     assert_eq!(evicted.len(), 200);
 }
 
-/// What a client hears of its own command comes behind the reply to it, also to that of a whole block.
+/// Events caused by a client's own command arrive after its reply, or after the reply to the whole block.
 #[test]
 fn events_of_ones_own_commands() {
     for shards in ["1", "2"] {
         let server = Server::basalt(&["--shards", shards, "--notify-keyspace-events", "E$"]);
-        if !server.is_basalt_or_say("a message to oneself behind the reply") {
+        if !server.is_basalt_or_say("a message to oneself after the reply") {
             return;
         }
         let mut conn = server.conn();

@@ -29,7 +29,7 @@ fn start_endless(server: &Server) -> Conn {
 fn slots_do_not_try_to_move_while_a_long_script_runs() {
     let server = node();
     let (mut runner, mut conn) = (start_endless(&server), server.conn());
-    // An attempt that holds clients back fails with "commands that are under way take too long".
+    // An attempt to move would stall clients and fail with a timeout error instead.
     assert_eq!(conn.cmd("DEBUG CORE-SLOTS 16384 0 0").text(), "BUSY slots cannot move: a long script is running");
     conn.ok("FUNCTION KILL");
     assert!(runner.read().expect("a reply").is_error());

@@ -1,5 +1,5 @@
-//! What commands do, as clients see it: waiting, transactions, expiry and eviction, messages, client-side caching, and values that go to and from Redis. That
-//! single replies are Redis's is for `tests/differential`.
+//! Black-box tests of command behaviour: blocking, transactions, expiry and eviction, Pub/Sub, client-side caching, and
+//! exchanging values with Redis. `tests/differential` compares individual replies with Redis's.
 
 #[path = "../common/mod.rs"]
 mod common;

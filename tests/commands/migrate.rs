@@ -1,4 +1,4 @@
-//! MIGRATE between standalone nodes, and against a target that the test plays itself.
+//! MIGRATE between standalone nodes, and to a mock target.
 
 use std::net::TcpListener;
 
@@ -25,7 +25,7 @@ fn every_type_goes_to_redis_and_back_and_replicas_follow() {
     for line in ["SET a 1 EX 1000", "RPUSH b x y", "SADD c x", "HSET d f v", "ZADD e 1 x", "XADD f 1-1 f v"] {
         conn.ok(line);
     }
-    // More than one batch on a core.
+    // Needs more than one batch on a shard.
     conn.ok("SETRANGE {a}large 2000000 x");
     let (digest, keys) = (conn.ok("DEBUG DIGEST"), "KEYS {a}large a b c missing d e f");
     wait_until("the replica has the keys", || replica.conn().cmd("DEBUG DIGEST") == digest);
@@ -134,6 +134,6 @@ fn noloop_covers_what_a_script_migrates_or_sorts() {
     let script = format!("EVAL return(redis.call('migrate','127.0.0.1',{},'a',0,60000)) 0", target.port);
     assert_eq!(conn.ok(&script).text(), "OK");
     source.conn().ok("SET {a}other 1");
-    let told: Vec<_> = conn.read().unwrap().items()[1].items().iter().map(Reply::text).collect();
-    assert_eq!(told, ["{a}other"]);
+    let invalidated: Vec<_> = conn.read().unwrap().items()[1].items().iter().map(Reply::text).collect();
+    assert_eq!(invalidated, ["{a}other"]);
 }

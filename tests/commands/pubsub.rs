@@ -1,4 +1,4 @@
-//! Publish/subscribe: subscribers and publishers on every core, beside redis-server where the bytes can be compared.
+//! Pub/Sub with subscribers and publishers on every shard, compared with redis-server where the bytes should match.
 
 use crate::common::conn::{Conn, Reply, encode, encode_into, escape};
 use crate::common::{Flavour, PATIENCE, Rng, Server, info_number, line_field, on_path, seed, wait_until};
@@ -14,26 +14,26 @@ fn serve(shards: usize, args: &[&str]) -> Server {
     Server::basalt(&all)
 }
 
-/// The core that serves a connection; 0 where there is only one.
+/// Returns the shard that serves a connection, or 0 if the server has only one.
 fn core_of(conn: &mut Conn) -> usize {
     let info = conn.cmd("CLIENT INFO").text();
     line_field(&info, "shard").map_or(0, |shard| shard.parse().expect("a number"))
 }
 
-/// `each` connections on every core, core by core.
+/// Opens `each` connections on every shard, ordered by shard.
 fn spread(server: &Server, shards: usize, each: usize) -> Vec<Conn> {
-    let cores = if server.flavour == Flavour::Basalt { shards } else { 1 };
-    let mut by_core: Vec<Vec<Conn>> = (0..cores).map(|_| Vec::new()).collect();
+    let shard_count = if server.flavour == Flavour::Basalt { shards } else { 1 };
+    let mut by_shard: Vec<Vec<Conn>> = (0..shard_count).map(|_| Vec::new()).collect();
     let start = Instant::now();
     let mut others = Vec::new();
-    while by_core.iter().any(|of| of.len() < each) {
-        assert!(start.elapsed() < PATIENCE, "the connections are not spread over the cores");
+    while by_shard.iter().any(|of| of.len() < each) {
+        assert!(start.elapsed() < PATIENCE, "the connections are not spread over the shards");
         let mut conn = server.conn();
-        let core = core_of(&mut conn);
-        // A connection that is too many stays open, or its core would be the emptiest again.
-        if by_core[core].len() < each { by_core[core].push(conn) } else { others.push(conn) }
+        let shard = core_of(&mut conn);
+        // Keep a surplus connection open, or its shard would be the least loaded again.
+        if by_shard[shard].len() < each { by_shard[shard].push(conn) } else { others.push(conn) }
     }
-    by_core.into_iter().flatten().collect()
+    by_shard.into_iter().flatten().collect()
 }
 
 fn bulk(text: &str) -> Reply {
@@ -92,7 +92,7 @@ fn every_subscriber_gets_every_message_in_the_order_of_its_publisher() {
     }
 }
 
-/// Who publishes after having seen another's reply comes later, wherever the two and the subscriber are.
+/// A message published after another's reply is delivered after it, whichever shards serve the clients.
 #[test]
 fn a_later_message_never_overtakes_an_earlier_one() {
     for shards in SHARDS {
@@ -114,7 +114,7 @@ fn a_later_message_never_overtakes_an_earlier_one() {
     }
 }
 
-/// From the moment of the confirmation on every core reaches the subscriber, and from the moment of its end none does.
+/// Every shard reaches a subscriber once SUBSCRIBE is confirmed, and none does once UNSUBSCRIBE is confirmed.
 #[test]
 fn confirmations_hold_on_every_core() {
     for shards in SHARDS {
@@ -143,7 +143,7 @@ fn confirmations_hold_on_every_core() {
     }
 }
 
-/// What a pipeline wrote before its PUBLISH is there when the message arrives, whichever core has the key.
+/// A pipeline's writes before its PUBLISH are visible when the message arrives, whichever shard owns the key.
 #[test]
 fn a_message_comes_after_the_writes_before_it() {
     let server = serve(4, &[]);
@@ -165,7 +165,7 @@ fn a_message_comes_after_the_writes_before_it() {
     }
 }
 
-/// Replies to publishes keep their places among other replies, though cores answer when they can.
+/// PUBLISH replies keep their position among other replies, although shards answer in any order.
 #[test]
 fn replies_of_a_mixed_pipeline_are_in_order() {
     let server = serve(4, &[]);
@@ -243,7 +243,7 @@ fn who_leaves_is_forgotten_everywhere() {
             }
         }
         for conn in &mut watchers {
-            wait_until("nobody is subscribed", || {
+            wait_until("no subscriber is left", || {
                 conn.cmd("PUBSUB CHANNELS").items().is_empty()
                     && conn.cmd("PUBSUB NUMPAT") == Reply::Int(0)
                     && conn.cmd("PUBSUB SHARDCHANNELS").items().is_empty()
@@ -253,7 +253,7 @@ fn who_leaves_is_forgotten_everywhere() {
     }
 }
 
-/// Clients subscribe, unsubscribe, publish and vanish at random; afterwards all cores agree that nobody is left.
+/// Clients subscribe, unsubscribe, publish and disconnect at random. Afterwards no shard has a subscriber left.
 #[test]
 fn random_comings_and_goings() {
     let mut rng = Rng::new(seed());
@@ -266,7 +266,7 @@ fn random_comings_and_goings() {
         let command =
             rng.pick(&["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "RESET", "gone"]);
         match command {
-            // In the middle of whatever it has asked for.
+            // Disconnect with requests still pending.
             "gone" => conns[n] = server.conn(),
             "RESET" => conns[n].send(&["RESET"]).unwrap(),
             _ => {
@@ -277,25 +277,26 @@ fn random_comings_and_goings() {
         if rng.chance(3) {
             let publisher = rng.below(watchers.len());
             let reply = watchers[publisher].argv(&["PUBLISH", &names[0], "x"]);
-            // Each of the others has the channel and one pattern of that name at most.
+            // Each other client has at most the channel and one matching pattern.
             assert!((0..=2 * conns.len() as i64).contains(&reply.int()), "{reply:?}");
         }
     }
-    // All are still served: a PING behind what was sent is answered.
+    // All clients are still served: a final PING is answered.
     for conn in &mut conns {
         conn.send(&["RESET"]).unwrap();
         conn.send(&["PING", "end"]).unwrap();
         while conn.read().unwrap() != bulk("end") {}
     }
     for conn in &mut watchers {
-        wait_until("nobody is subscribed", || {
+        wait_until("no subscriber is left", || {
             ["channels", "patterns"].iter().all(|kind| info_number(conn, &format!("pubsub_{kind}")) == 0)
                 && info_number(conn, "pubsubshard_channels") == 0
         });
     }
 }
 
-/// The raw replies to each line, read up to the reply of a marker that follows it. `;` separates commands that are sent together.
+/// Returns the raw replies to each line, read up to the reply to a marker command. `;` separates commands that are sent
+/// together.
 fn transcript(server: &Server, lines: &[&str]) -> Vec<String> {
     let mut conn = server.conn();
     let mut all = Vec::new();
@@ -304,7 +305,7 @@ fn transcript(server: &Server, lines: &[&str]) -> Vec<String> {
             let words = command.split_whitespace().map(|word| if word == "\"\"" { "" } else { word });
             conn.send(&words.collect::<Vec<_>>()).unwrap();
         }
-        // Refused in any state of the connection.
+        // The marker is refused in every connection state.
         conn.send(&["PING", "a", "marker"]).unwrap();
         let mut bytes = Vec::new();
         loop {
@@ -368,7 +369,7 @@ const SCRIPT: &[&str] = &[
     "PING",
 ];
 
-/// What only a RESP2 subscriber is refused.
+/// Commands that are refused only to a RESP2 subscriber.
 const REFUSED: &[&str] = &[
     "SUBSCRIBE a",
     "GET x",
@@ -385,7 +386,7 @@ const REFUSED: &[&str] = &[
     "GET x",
 ];
 
-/// What a RESP3 subscriber may do as well as anybody.
+/// Commands that a RESP3 subscriber may run like any other client.
 const ALLOWED: &[&str] = &[
     "SUBSCRIBE a",
     "PSUBSCRIBE x*",
@@ -445,12 +446,12 @@ fn messages_look_as_redis_sends_them() {
     }
 }
 
-/// As Redis 7.2: what a client tells itself comes behind the reply. (7.0 sends it before.)
+/// As in Redis 7.2, a client's message to itself arrives after the PUBLISH reply. Redis 7.0 sends it before.
 #[test]
 fn a_message_to_oneself_comes_behind_the_reply() {
     for shards in SHARDS {
         let server = serve(shards, &[]);
-        if !server.is_basalt_or_say("a message to oneself behind the reply") {
+        if !server.is_basalt_or_say("a message to oneself after the reply") {
             return;
         }
         for mut conn in spread(&server, shards, 1) {
@@ -463,7 +464,7 @@ fn a_message_to_oneself_comes_behind_the_reply() {
                 let replies: Vec<Reply> = (0..4).map(|_| conn.read().unwrap()).collect();
                 assert_eq!(replies, [Reply::Int(1), push(&text), Reply::Int(1), push(&text)]);
             }
-            // Nobody but the client itself hears that it wants no replies.
+            // CLIENT REPLY suppresses only replies, not messages.
             conn.send(&["CLIENT", "REPLY", "SKIP"]).unwrap();
             conn.send(&["PUBLISH", "me", "quiet"]).unwrap();
             assert_eq!(conn.read().unwrap(), push("quiet"));
@@ -472,7 +473,7 @@ fn a_message_to_oneself_comes_behind_the_reply() {
     }
 }
 
-/// Pushes come between the replies of other cores, never within one.
+/// Pushes arrive between replies from other shards, never inside one.
 #[test]
 fn pushes_do_not_break_into_replies() {
     let server = serve(4, &[]);
@@ -511,7 +512,7 @@ fn pushes_do_not_break_into_replies() {
     });
 }
 
-/// A block may wait for other cores in the middle of its reply; messages come behind it.
+/// A block may wait for other shards in the middle of its reply. Messages arrive after the reply.
 #[test]
 fn messages_do_not_break_into_the_reply_of_a_block() {
     let server = serve(4, &[]);
@@ -551,7 +552,7 @@ fn messages_do_not_break_into_the_reply_of_a_block() {
             let wanted = vec![Reply::Simple(b"OK".to_vec()), Reply::Int(1), Reply::Int(1), values];
             assert_eq!(items, Reply::Array(wanted));
             if server.flavour == Flavour::Basalt {
-                assert_eq!(owns, round, "its own message comes behind the reply");
+                assert_eq!(owns, round, "its own message comes after the reply");
             }
         }
         (0..5000).for_each(|_| assert_eq!(publisher.read().unwrap(), Reply::Int(1)));
@@ -618,7 +619,7 @@ fn a_slow_subscriber_is_closed() {
     }
 }
 
-/// One tick's input can ask for any number of messages: the limit holds within it too.
+/// A single tick's input can produce any number of messages, so the limit must hold within a tick too.
 #[test]
 fn the_limit_holds_within_a_burst() {
     let server = serve(2, &["--client-output-buffer-limit", "pubsub 1mb 0 0"]);
@@ -682,7 +683,7 @@ fn subscribers_among_the_clients() {
         assert_eq!(conn.read().unwrap(), message("a", "x"));
         assert!(conn.closed());
     }
-    wait_until("nobody is subscribed", || admin.cmd("PUBLISH a x") == Reply::Int(0));
+    wait_until("no subscriber is left", || admin.cmd("PUBLISH a x") == Reply::Int(0));
 }
 
 #[test]
@@ -700,7 +701,7 @@ fn monitors_see_subscriptions_and_messages() {
     }
 }
 
-/// A subscriber that stops speaking the protocol is told so and forgotten.
+/// A subscriber that violates the protocol gets an error and is unsubscribed.
 #[test]
 fn garbage_ends_a_subscriber() {
     let mut rng = Rng::new(seed());
@@ -715,12 +716,12 @@ fn garbage_ends_a_subscriber() {
         bytes.extend_from_slice(b"*1\r\n$-7\r\n");
         let junk = rng.below(200);
         bytes.extend(rng.bytes(junk));
-        // The server may close before it has read all.
+        // The server may close the connection before it has read everything.
         let _ = conn.send_raw(&bytes);
         admin.cmd("PUBLISH a x");
         drop(conn);
     }
-    wait_until("nobody is subscribed", || {
+    wait_until("no subscriber is left", || {
         admin.cmd("PUBSUB CHANNELS").items().is_empty() && admin.cmd("PUBSUB NUMPAT") == Reply::Int(0)
     });
     assert_eq!(admin.cmd("PING").text(), "PONG");

@@ -19,7 +19,7 @@ fn with_keys(shards: &str) -> Server {
     server
 }
 
-/// Everything that a whole scan returns, in its order. `between` runs after each page.
+/// Returns all results of a full scan, in order. `between` runs after each page.
 fn scan(conn: &mut Conn, command: &str, mut between: impl FnMut(&mut Conn)) -> Vec<String> {
     let (mut cursor, mut found) = (0, Vec::new());
     loop {

@@ -1,5 +1,5 @@
-//! Scripts beside other clients: undeclared keys, rollback, long scripts and their limits. That their replies are Redis's is for `tests/differential`,
-//! that they are atomic under load for `tests/atomicity`.
+//! Scripts with concurrent clients: undeclared keys, rollback, long scripts and their limits. `tests/differential`
+//! compares their replies with Redis's, and `tests/atomicity` checks atomicity under load.
 
 use crate::common::conn::encode;
 use crate::common::{Conn, Reply, Server, info_field, info_number, line_field, shard_of, wait_until};
@@ -10,7 +10,7 @@ fn node(shards: usize) -> Server {
     Server::basalt(&["--shards", &shards.to_string(), "--enable-debug-command", "yes", "--busy-reply-threshold", "20"])
 }
 
-/// A key of that core.
+/// Returns a key owned by `shard`.
 fn key_on(shard: usize, shards: usize, stem: &str) -> String {
     (0..).map(|i| format!("{stem}{i}")).find(|key| shard_of(key.as_bytes(), shards) == shard).expect("a key")
 }
@@ -35,7 +35,7 @@ fn a_script_over_one_core_takes_no_lock() {
         assert_eq!(conn.argv(&["EVAL", "return redis.call('incr', KEYS[1])", "1", &key_on(shard, 4, "k")]).int(), 1);
     }
     for shard in 0..4 {
-        let line = info_field(&mut conn, &format!("shard{shard}")).expect("the core's line");
+        let line = info_field(&mut conn, &format!("shard{shard}")).expect("the shard's line");
         assert_eq!(line_field(&line.replace(',', " "), "transactions"), Some("0"));
     }
 }
@@ -112,7 +112,7 @@ fn an_endless_script_holds_up_only_who_needs_its_keys() {
     for shards in [1, 2, 4] {
         let server = node(shards);
         let mut runner = start_endless(&server, "EVAL", "while true do pcall(function() while true do end end) end");
-        // One on each core. A snapshot waits for the script, and nobody for the snapshot.
+        // One connection per shard. A snapshot waits for the script, but no client waits for the snapshot.
         let mut conns: Vec<Conn> = (0..shards).map(|_| server.conn()).collect();
         assert!(!conns[0].cmd("BGSAVE").is_error());
         for conn in &mut conns {
@@ -186,7 +186,7 @@ fn a_script_that_has_written_ends_only_with_the_node() {
     let _runner = start_endless(&server, "EVAL", "redis.call('set', KEYS[1], 1) while true do end");
     let mut conn = server.conn();
     assert!(conn.cmd("SCRIPT KILL").text().starts_with("UNKILLABLE"));
-    // Its barrier never passes.
+    // The snapshot's barrier never completes.
     assert!(!conn.cmd("BGSAVE").is_error());
     conn.send(&["SHUTDOWN", "NOSAVE"]).expect("sent");
     assert!(server.wait_for_end().success());

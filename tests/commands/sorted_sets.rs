@@ -1,5 +1,5 @@
-//! Sorted sets as clients see them beyond single replies: who waits is served in turn, and values go between a redis-server and Basalt in every form
-//! that RDB data has for them.
+//! Sorted set behaviour beyond single replies: blocked clients are served in order, and values are exchanged with
+//! redis-server in every RDB encoding.
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::{Rng, Server, info_number, seed, shard_of, wait_until};
@@ -12,7 +12,7 @@ fn keys() -> Vec<String> {
     (0..SHARDS).map(|shard| on(shard).unwrap()).collect()
 }
 
-/// Sends a command that waits, and returns when it does.
+/// Sends a blocking command, and returns once the client is blocked.
 fn block(conn: &mut Conn, admin: &mut Conn, line: &str) {
     let before = info_number(admin, "blocked_clients");
     conn.send(&line.split(' ').collect::<Vec<_>>()).unwrap();
@@ -44,7 +44,7 @@ fn who_waits_is_served_in_turn() {
             block(conn, &mut admin, line);
         }
         assert_eq!(texts(&waiters[5].read().unwrap()), ["(nil)"], "its time is over");
-        // Another type is none of theirs.
+        // A value of another type does not wake the waiters.
         admin.ok(&format!("SET {key} x"));
         admin.cmd(&format!("DEL {key}"));
         assert_eq!(admin.cmd(&format!("ZADD {key} 1 a 2 b 3 c 4 d 5 e 6 f")), Reply::Int(6));

@@ -1,5 +1,5 @@
-//! Commands over several cores, MULTI and WATCH, as clients see them. That they are atomic under load is for `tests/atomicity`, that
-//! their replies are Redis's for `tests/differential`.
+//! Black-box tests of multi-shard commands, MULTI and WATCH. `tests/atomicity` checks atomicity under load, and
+//! `tests/differential` compares the replies with Redis's.
 
 use crate::common::{Conn, Reply, Server, wait_until};
 
@@ -7,7 +7,7 @@ fn node(shards: &str) -> Server {
     Server::basalt(&["--shards", shards, "--enable-debug-command", "yes"])
 }
 
-/// Keys that together are on every core of four.
+/// Returns keys that cover all four shards.
 fn spread() -> Vec<String> {
     (0..16).map(|i| format!("key:{i}")).collect()
 }
@@ -52,7 +52,8 @@ fn a_block_does_not_wait_for_its_own_reload() {
     assert!(exec(&mut server.conn(), &["DEBUG RELOAD"]).items()[0].text().contains("not allowed inside a transaction"));
 }
 
-/// A value that moves to another core's key keeps all that belongs to it, whichever way and through however many hands.
+/// A value keeps its contents and metadata when it moves to a key on another shard, by any command and any number of
+/// times.
 #[test]
 fn values_move_between_cores() {
     let server = node("4");
@@ -88,12 +89,12 @@ fn a_block_is_one_reply_of_many() {
         assert_eq!((items[0].text(), items[1].int(), items[2].text()), ("OK".into(), 2, "OK".into()));
         let values: Vec<String> = items[3].items().iter().map(Reply::text).collect();
         assert_eq!(values, ["2", "2", "3", "4"]);
-        // A command that fails takes nothing back.
+        // A failing command does not roll back the others.
         let items = exec(&mut conn, &["SET a x", "INCR a", "INCR b"]).items();
         assert!(items[1].is_error());
         assert_eq!((items[2].int(), conn.cmd("GET b").text()), (3, "3".into()));
         assert_eq!(exec(&mut conn, &[]).items(), []);
-        // All on one core, be it the client's or another.
+        // All keys on one shard, either the client's or another.
         for tag in 0..8 {
             let lines = [format!("SET {{{tag}}}x 5"), format!("INCR {{{tag}}}x"), format!("DEL {{{tag}}}x")];
             let items = exec(&mut conn, &lines.each_ref().map(String::as_str)).items();
@@ -102,7 +103,7 @@ fn a_block_is_one_reply_of_many() {
     }
 }
 
-/// Commands over the whole keyspace see what the block did before them, wherever it did it.
+/// Whole-keyspace commands see the block's earlier writes on every shard.
 #[test]
 fn blocks_with_commands_over_all_keys() {
     for shards in ["1", "4"] {
@@ -125,7 +126,7 @@ fn blocks_with_commands_over_all_keys() {
         let items = exec(&mut conn, &lines).items();
         let tail: Vec<String> = items[16..].iter().map(Reply::text).collect();
         assert_eq!(tail, ["16", "OK", "OK", "1", "OK", "16", "v", "OK", "0", "PONG"]);
-        // SELECT has its effect beyond the block.
+        // SELECT stays in effect after the block.
         conn.cmd("SET here 1");
         assert_eq!(conn.cmd("DBSIZE").int(), 1);
         conn.cmd("SELECT 0");
@@ -161,7 +162,7 @@ fn refused_commands_end_a_block() {
     conn.ok("DISCARD");
     assert_eq!(conn.cmd("DISCARD").text(), "ERR DISCARD without MULTI");
     assert_eq!(conn.cmd("EXISTS a").int(), 0);
-    // RESET forgets the block, and a block can be too large.
+    // RESET discards the block, and a block has a size limit.
     conn.ok("MULTI");
     assert_eq!(conn.cmd("RESET").text(), "RESET");
     assert_eq!(conn.cmd("EXEC").text(), "ERR EXEC without MULTI");
@@ -172,7 +173,7 @@ fn refused_commands_end_a_block() {
     assert!(refused, "a block of more than client-query-buffer-limit was taken");
 }
 
-/// What must break a WATCH, and what must not, for keys on every core.
+/// Checks which operations abort a WATCH, for keys on every shard.
 #[test]
 fn watched_keys() {
     for shards in ["1", "2", "4"] {
@@ -194,7 +195,7 @@ fn watched_keys() {
                 let reply = exec(&mut conn, &["PING", "SET done 1"]);
                 assert_eq!(other.cmd("SELECT 0").text(), "OK");
                 assert_eq!(other.cmd("EXISTS done").int(), i64::from(!reply.is_nil()));
-                // The watch is over with EXEC, whatever became of it.
+                // EXEC ends the watch, whatever its outcome.
                 other.ok(&format!("SET key:{i} again"));
                 assert!(!exec(&mut conn, &["PING"]).is_nil());
                 broken.push(reply.is_nil());
@@ -242,7 +243,7 @@ fn a_watched_key_that_expires_or_is_evicted() {
         let (mut conn, mut other) = (server.conn(), server.conn());
         other.ok("DEBUG SET-ACTIVE-EXPIRE 0");
         for i in 0..4 {
-            // Expired while watched, and nobody has looked since.
+            // The key expires while watched, and is not accessed afterwards.
             other.ok(&format!("SET soon:{i} v PX 200"));
             conn.ok(&format!("WATCH soon:{i}"));
             other.ok(&format!("SET until:{i} v PX 230"));
@@ -268,7 +269,7 @@ fn a_watched_key_that_expires_or_is_evicted() {
     }
 }
 
-/// UNWATCH, DISCARD, EXEC and a client's end leave no trace of a watch on any core.
+/// UNWATCH, DISCARD, EXEC and disconnecting remove a watch from every shard.
 #[test]
 fn a_watch_is_forgotten() {
     let server = node("4");
@@ -360,7 +361,7 @@ fn a_muted_block_is_silent() {
     assert_eq!(ints(&Reply::Array(vec![conn.cmd("EXISTS a b c d")])), [4]);
 }
 
-/// A block that waits for other cores' answers without having locked anything is no end to its client's input.
+/// Input that follows a block still runs if the block waits for other shards without holding locks.
 #[test]
 fn what_is_sent_behind_a_block_runs() {
     for shards in ["1", "4"] {
@@ -379,7 +380,7 @@ fn monitors_see_a_block_before_its_exec() {
         let server = node(shards);
         let (mut monitor, mut conn) = (server.conn(), server.conn());
         monitor.ok("MONITOR");
-        // The other cores hear of a monitor a moment after it is answered; a thousand commands later they have.
+        // Other shards learn of a monitor shortly after its reply. A thousand commands give them enough time.
         (0..1000).for_each(|i| drop(conn.cmd(&format!("ECHO {i}"))));
         while !monitor.read().expect("a line").text().contains("\"999\"") {}
         for lines in [&["SET a 1", "SET b 2", "SET c 3"][..], &["SET {t}a 1", "GET {t}a"], &["DBSIZE", "SET a 1"]] {
@@ -395,7 +396,7 @@ fn monitors_see_a_block_before_its_exec() {
     }
 }
 
-/// A block that asks other cores for something lets other transactions of its core run meanwhile. Each keeps account of its own changes.
+/// While a block waits for other shards, other transactions run on its shard. Each tracks its own changes.
 #[test]
 fn blocks_that_wait_beside_other_transactions() {
     let mut server = node("4");
@@ -426,7 +427,7 @@ fn blocks_that_wait_beside_other_transactions() {
     assert_eq!(sum, 4 * 200 * 2);
 }
 
-/// What has expired is as good as gone, on either side of the exchange.
+/// An expired key counts as missing in both databases of a SWAPDB.
 #[test]
 fn expired_keys_that_are_exchanged_do_not_count_as_changes() {
     for shards in ["1", "2"] {
@@ -446,7 +447,7 @@ fn expired_keys_that_are_exchanged_do_not_count_as_changes() {
             conn.ok("SWAPDB 0 1");
             assert_eq!(exec(&mut conn, &["PING"]).items().len(), 1, "{databases:?}");
         }
-        // One that lived when it began to be watched has changed.
+        // A key that was alive when WATCH ran counts as changed.
         conn.ok("SET x v PX 300");
         conn.ok("WATCH x");
         conn.ok("SET later v PX 301");

@@ -1,4 +1,5 @@
-//! A raw RESP client for tests: one connection, blocking, RESP2 and RESP3, keeping the bytes of each reply for comparison.
+//! A raw RESP client for tests: one connection, blocking, RESP2 and RESP3, keeping the bytes of each reply for
+//! comparison.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
@@ -23,7 +24,7 @@ pub enum Reply {
     /// RESP2's `*-1`.
     NilArray,
     Array(Vec<Reply>),
-    /// RESP3 from here on.
+    /// This and the following variants are RESP3 only.
     Null,
     Bool(bool),
     Double(Vec<u8>),
@@ -44,7 +45,7 @@ impl Reply {
         matches!(self, Reply::NilBulk | Reply::NilArray | Reply::Null)
     }
 
-    /// The text of anything that is text, or of a number.
+    /// Returns a string or number reply as text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes()).into_owned()
     }
@@ -59,7 +60,7 @@ impl Reply {
         }
     }
 
-    /// As `text`, and "(nil)" where there is nothing.
+    /// Returns the reply as text, or "(nil)" for a nil.
     pub fn text_or_nil(&self) -> String {
         if self.is_nil() { "(nil)".to_owned() } else { self.text() }
     }
@@ -72,7 +73,7 @@ impl Reply {
         }
     }
 
-    /// The elements of an array, set or push; a map as its keys and values in turn.
+    /// Returns the elements of an array, set or push, or a map's keys and values in alternation.
     #[track_caller]
     pub fn items(&self) -> Vec<Reply> {
         match self {
@@ -112,14 +113,14 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// Bytes as a reader can take them in, long runs cut.
+/// Escapes bytes for display, and truncates long input.
 pub fn escape(bytes: &[u8]) -> String {
     const SHOWN: usize = 400;
     let shown: String = bytes.iter().take(SHOWN).flat_map(|&b| std::ascii::escape_default(b)).map(char::from).collect();
     if bytes.len() > SHOWN { format!("{shown}... ({} bytes)", bytes.len()) } else { shown }
 }
 
-/// A request as a client library would send it.
+/// Encodes a request as a RESP array.
 pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut out = Vec::with_capacity(16 + args.iter().map(|a| a.as_ref().len() + 16).sum::<usize>());
     encode_into(&mut out, args);
@@ -143,7 +144,7 @@ enum Stream {
 pub struct Conn {
     stream: Stream,
     buf: Vec<u8>,
-    /// Bytes of `buf` already given out.
+    /// Bytes of `buf` already consumed.
     taken: usize,
 }
 
@@ -157,7 +158,7 @@ impl Conn {
         Conn::over(TcpStream::connect(address)?)
     }
 
-    /// The other end of a connection that a server made: what it sends are requests, which read as arrays.
+    /// Wraps a connection that a server opened. The server's requests are read as arrays.
     pub fn over(stream: TcpStream) -> io::Result<Conn> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(READ_TIMEOUT))?;
@@ -209,7 +210,7 @@ impl Conn {
             Stream::Tcp(s) => s.shutdown(Shutdown::Write),
             Stream::Unix(s) => s.shutdown(Shutdown::Write),
         };
-        // The peer may have closed already, which is as good.
+        // An error only means that the peer has closed already.
         drop(done);
     }
 
@@ -250,7 +251,7 @@ impl Conn {
         self.read().unwrap_or_else(|e| panic!("no reply to {}: {e}", shown()))
     }
 
-    /// As `cmd`, failing on an error reply.
+    /// Runs a command like `cmd`, and panics on an error reply.
     #[track_caller]
     pub fn ok(&mut self, line: &str) -> Reply {
         let reply = self.cmd(line);
@@ -263,7 +264,7 @@ impl Conn {
         Ok(reply)
     }
 
-    /// A reply if a whole one is there already, without waiting for more.
+    /// Returns a reply if a complete one is available, without blocking.
     pub fn read_if_there(&mut self) -> io::Result<Option<Reply>> {
         loop {
             let mut at = self.taken;
@@ -286,7 +287,7 @@ impl Conn {
         }
     }
 
-    /// A reply and the very bytes it came as.
+    /// Reads a reply, and returns it with its raw bytes.
     pub fn read_raw(&mut self) -> io::Result<(Reply, Vec<u8>)> {
         let (reply, len) = self.read_with_len()?;
         Ok((reply, self.buf[self.taken - len..self.taken].to_vec()))
@@ -316,7 +317,8 @@ impl Conn {
         }
     }
 
-    /// Reads at least once and up to `wanted` bytes more (a bulk's rest), so that a long value is not parsed again per chunk.
+    /// Reads at least once and up to `wanted` bytes more (a bulk's rest), so that a long value is not parsed again per
+    /// chunk.
     fn fill(&mut self, wanted: usize) -> io::Result<usize> {
         if self.taken > READ_CHUNK_BYTES && self.taken * 2 > self.buf.len() {
             self.buf.drain(..self.taken);
@@ -342,7 +344,7 @@ impl Conn {
         }
     }
 
-    /// Reads what is there, at least once, and drops it; how many bytes it was.
+    /// Reads once and discards all buffered input. Returns the number of bytes read.
     pub fn skip(&mut self) -> io::Result<usize> {
         let got = self.fill(1)?;
         self.buf.clear();
@@ -350,7 +352,7 @@ impl Conn {
         if got == 0 { Err(io::Error::new(ErrorKind::UnexpectedEof, "closed by the server")) } else { Ok(got) }
     }
 
-    /// Everything up to the end of the stream; a reset counts as the end.
+    /// Reads to the end of the stream. A reset counts as the end.
     pub fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
         loop {
             match self.fill(1) {
@@ -370,7 +372,7 @@ impl Conn {
     }
 }
 
-/// Waits until there is something to read, or the end of a stream; which descriptors have it.
+/// Waits until a descriptor is readable or closed. Returns a flag for each descriptor.
 pub fn wait_readable(fds: &[RawFd], timeout: Duration) -> io::Result<Vec<bool>> {
     let mut polled: Vec<libc::pollfd> =
         fds.iter().map(|&fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }).collect();
@@ -383,14 +385,14 @@ pub fn wait_readable(fds: &[RawFd], timeout: Duration) -> io::Result<Vec<bool>> 
     Ok(polled.iter().map(|p| p.revents != 0).collect())
 }
 
-/// The peer is gone, in one of the ways TCP has of saying so.
+/// Returns whether the error means that the peer has closed or reset the connection.
 pub fn is_gone(e: &io::Error) -> bool {
     matches!(e.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 
 enum Parsed {
     Whole(Reply),
-    /// At least so many bytes are missing.
+    /// At least this many more bytes are needed.
     Wants(usize),
     Broken(&'static str),
 }

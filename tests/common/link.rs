@@ -1,10 +1,10 @@
-//! A link that can be cut: a TCP proxy in the test's own process, in front of a node.
+//! A fault-injecting TCP proxy that runs in the test process, in front of a node.
 //!
-//! - `cut` ends all its connections, in order or by reset; new ones are taken at once, unless `refuse` was called
-//! - `stall` lets nothing through any more, in either direction, and says nothing: a network that swallows packets
-//! - `limit` cuts once, at a byte: when so many more have gone in a direction
+//! - `cut` closes or resets all connections. New ones are accepted immediately, unless `refuse` was called.
+//! - `stall` silently stops forwarding in both directions, like a network that drops all packets.
+//! - `limit` cuts the connections once, after a given number of bytes in one direction.
 //!
-//! "Down" is from the node to who connected, "up" is towards the node.
+//! "Down" is from the node to the client, and "up" is towards the node.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -15,7 +15,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 const CHUNK_BYTES: usize = 64 * 1024;
-/// How often a pump that waits looks whether it is to end.
+/// How often a waiting pump checks whether it should stop.
 const POLL: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Ending {
 #[derive(Default)]
 struct Way {
     passed: AtomicU64,
-    /// The count of `passed` at which the link is to be cut once; none at the greatest number.
+    /// The value of `passed` at which the link is cut once. `u64::MAX` means never.
     cut_at: AtomicU64,
 }
 
@@ -64,7 +64,7 @@ impl Connection {
         }
         for stream in [&self.client, &self.server] {
             match ending {
-                // A peer that is gone already is as good.
+                // An error only means that the peer has closed already.
                 Ending::Orderly => drop(stream.shutdown(Shutdown::Both)),
                 Ending::Reset => linger_zero(stream),
             }
@@ -109,7 +109,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// A link to a port of this machine.
+    /// Starts a proxy to a local port.
     pub fn to(target: u16) -> Link {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port for the link");
         listener.set_nonblocking(true).expect("a listener that can be polled");
@@ -127,7 +127,7 @@ impl Link {
         self.shared.end_all(ending);
     }
 
-    /// From now on connections are closed as soon as they are made; those there are stay.
+    /// Sets whether new connections are closed immediately. Existing connections are unaffected.
     pub fn refuse(&self, refusing: bool) {
         self.shared.refusing.store(refusing, Ordering::SeqCst);
     }
@@ -136,7 +136,7 @@ impl Link {
         self.shared.stalled.store(stalled, Ordering::SeqCst);
     }
 
-    /// Cuts all connections when `bytes` more have gone in this direction; once.
+    /// Cuts all connections once, after `bytes` more bytes have passed in this direction.
     pub fn limit(&self, direction: Direction, bytes: u64) {
         let way = self.shared.way(direction);
         way.cut_at.store(way.passed.load(Ordering::SeqCst) + bytes, Ordering::SeqCst);
@@ -147,7 +147,7 @@ impl Link {
         self.shared.cuts.load(Ordering::SeqCst)
     }
 
-    /// How many connections were taken.
+    /// Returns the number of accepted connections.
     pub fn accepted(&self) -> u64 {
         self.shared.accepted.load(Ordering::SeqCst)
     }
@@ -185,7 +185,7 @@ fn connect(client: TcpStream, shared: &Arc<Shared>) {
     if shared.refusing.load(Ordering::SeqCst) {
         return;
     }
-    // A target that is down looks the same through the link: closed at once.
+    // If the target is down, close the client's connection immediately.
     let Ok(server) = TcpStream::connect(("127.0.0.1", shared.target.load(Ordering::SeqCst))) else { return };
     let prepared = client.set_nonblocking(false).and_then(|()| client.set_nodelay(true));
     if prepared.and_then(|()| server.set_nodelay(true)).is_err() {
@@ -204,7 +204,7 @@ fn connect(client: TcpStream, shared: &Arc<Shared>) {
     }
 }
 
-/// Passes bytes on until either end is gone or the link is cut.
+/// Forwards bytes until either end closes or the link is cut.
 fn pump(shared: &Shared, connection: &Connection, direction: Direction) {
     let way = shared.way(direction);
     let (mut from, mut to) = match direction {

@@ -1,12 +1,14 @@
-//! What every black-box suite stands on: a server in a directory of its own, a raw RESP client, and waiting by condition.
+//! The shared harness of the black-box suites: servers in temporary directories, a raw RESP client, and polling waits.
 //!
 //! Rules of the suites
-//! - nothing waits for a fixed time: `wait_until` polls a condition up to a bound, and says what it waited for when it fails
-//! - a server writes only below its own temporary directory, listens on loopback, and dies with its `Server`
-//! - `BASALT_TEST_SERVER=/path/to/binary` plays Basalt in every suite; a `redis-server` may, and the few tests that need what
-//!   only Basalt has then say so and return
-//! - `BASALT_TEST_IO_DRIVER=epoll` lets every Basalt of a suite do its I/O with that driver, unless a test has its own choice
-//! - `BASALT_TEST_BALANCE=shuffle` lets slots and connections change their core all the time; by default they stay where they are
+//! - No test sleeps for a fixed time. `wait_until` polls a condition up to a timeout, and names the condition if it
+//!   fails.
+//! - A server writes only inside its temporary directory, listens on loopback, and is killed when its `Server` is
+//!   dropped.
+//! - `BASALT_TEST_SERVER=/path/to/binary` replaces Basalt in every suite. It may be a `redis-server`, in which case the
+//!   few Basalt-only tests report that they are skipped.
+//! - `BASALT_TEST_IO_DRIVER=epoll` selects that I/O driver for every Basalt node, unless the test chooses one.
+//! - `BASALT_TEST_BALANCE=shuffle` moves slots and connections between shards constantly. By default they do not move.
 #![allow(dead_code, unused_imports)] // each suite uses a part
 
 pub mod conn;
@@ -24,7 +26,7 @@ pub use server::{Flavour, Launch, Server, free_port};
 
 use std::time::{Duration, Instant};
 
-/// How long a condition may take before a test gives up on it: generous, since only failures ever wait that long.
+/// Default timeout for a condition. It is generous, because only failing tests wait this long.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 pub fn ok() -> Reply {
@@ -35,13 +37,13 @@ pub fn pong() -> Reply {
     Reply::Simple(b"PONG".to_vec())
 }
 
-/// The value of a directive, as CONFIG GET has it.
+/// Returns a directive's value from CONFIG GET.
 #[track_caller]
 pub fn config(conn: &mut Conn, name: &str) -> String {
     conn.cmd(&format!("CONFIG GET {name}")).items().get(1).unwrap_or_else(|| panic!("no directive {name}")).text()
 }
 
-/// Polls `condition` until it holds, panicking with `what` after `PATIENCE`.
+/// Polls `condition` until it holds, and panics with `what` after `WAIT_TIMEOUT`.
 #[track_caller]
 pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
     wait_up_to(PATIENCE, what, condition);
@@ -95,7 +97,8 @@ impl Rng {
     }
 }
 
-/// The seed of a randomised test: `BASALT_TEST_SEED`, else the clock. Printed, so that a failure can be repeated.
+/// Returns the seed for a randomised test: `BASALT_TEST_SEED`, or else the clock. Prints it, so that a failure can be
+/// repeated.
 pub fn seed() -> u64 {
     let seed = match std::env::var("BASALT_TEST_SEED") {
         Ok(text) => text.parse().expect("BASALT_TEST_SEED must be a number"),
@@ -125,7 +128,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc & 16383
 }
 
-/// The shard of a node of `shards` that owns a key.
+/// Returns the shard that owns a key on a node with `shards` shards.
 pub fn shard_of(key: &[u8], shards: usize) -> usize {
     (slot_of(key) as usize * shards) >> 14
 }
@@ -147,7 +150,7 @@ pub fn line_field<'a>(line: &'a str, field: &str) -> Option<&'a str> {
     line.split_whitespace().find_map(|pair| pair.strip_prefix(field)?.strip_prefix('='))
 }
 
-/// Bytes a machine can still give, for tests that need much of it.
+/// Returns the machine's available memory in bytes, for tests that need a lot.
 pub fn available_memory() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let kib =
@@ -155,7 +158,7 @@ pub fn available_memory() -> u64 {
     kib.unwrap_or(0u64) * 1024
 }
 
-/// Raises the limit of open files as far as allowed; the limit that then holds.
+/// Raises the open-file limit as far as allowed, and returns the resulting limit.
 pub fn raise_open_files(wanted: u64) -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: both calls read or write only the struct given.

@@ -1,8 +1,7 @@
-//! A node of a replication group: Basalt with some shards, or a redis-server, with a configuration file of its own, that can be
-//! killed, stopped for a while, and started again where it was.
+//! A test node, either Basalt or redis-server, with its own configuration file. It can be killed, paused and restarted.
 //!
-//! The file is what makes a restart one: a node that rewrote its configuration comes back as what it was. Both kinds take the
-//! same directives, so that a test is written once for all. A Sentinel is started, killed and started again in the same way.
+//! A restart uses the same file, so a node that rewrote its configuration comes back in its last role. Both kinds
+//! accept the same directives, so one test covers both. Sentinels are managed in the same way.
 
 use super::conn::is_gone;
 use super::server::TempDir;
@@ -17,12 +16,12 @@ use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// With so many shards.
+    /// Basalt with this many shards.
     Basalt(usize),
     Redis,
 }
 
-/// What all nodes of these suites have: no waiting where it can be helped, and links that are given up after three seconds.
+/// Default directives for all nodes: minimal delays, and a replication timeout of three seconds.
 const DEFAULTS: &[(&str, &str)] = &[
     ("bind", "0.0.0.0"),
     ("protected-mode", "no"),
@@ -35,18 +34,18 @@ const DEFAULTS: &[(&str, &str)] = &[
 ];
 
 pub struct Node {
-    /// May be changed between `kill` and `restart`: the other kind then goes on with the same files.
+    /// May be changed between `kill` and `restart`. The other kind of server then uses the same files.
     pub kind: Kind,
     pub port: u16,
     is_sentinel: bool,
-    /// `requirepass`, which connections and INFO give.
+    /// The `requirepass` value, with which connections authenticate.
     password: Option<String>,
     server: Option<Server>,
     dir: Arc<TempDir>,
     pub file: PathBuf,
 }
 
-/// One directive a line, as a configuration file has them.
+/// Returns the text of a node's configuration file.
 fn config(kind: Kind, flavour: Flavour, port: u16, dir: &TempDir, directives: &[(&str, &str)]) -> String {
     let mut text = format!("port {port}\ndir {}\n", dir.path().display());
     if let (Kind::Basalt(shards), Flavour::Basalt) = (kind, flavour) {
@@ -94,7 +93,7 @@ impl Node {
         node
     }
 
-    /// A Sentinel with these lines in its file.
+    /// Starts a Sentinel with these lines in its configuration file.
     #[track_caller]
     pub fn start_sentinel(kind: Kind, lines: &str) -> Node {
         let (port, dir) = (free_port(), Arc::new(TempDir::new()));
@@ -111,7 +110,7 @@ impl Node {
         fs::write(&self.file, text).unwrap_or_else(|e| panic!("writing {}: {e}", self.file.display()));
     }
 
-    /// Starts the process again after it ended, from its configuration file as it now is.
+    /// Restarts a stopped node from its current configuration file.
     #[track_caller]
     pub fn restart(&mut self) {
         self.server = None;
@@ -121,7 +120,7 @@ impl Node {
         let launch = if self.is_sentinel { self.kind.launch_sentinel() } else { self.kind.launch().bare() };
         self.server = Some(launch.port(self.port).again(&self.dir, &self.file).start());
         if self.is_sentinel {
-            // On a busy machine it may find that it was not run for 2 s, and would then stand back for 30 s.
+            // On a busy machine a Sentinel may stall for 2 s, and would then stay in tilt mode for 30 s.
             self.conn().ok("SENTINEL DEBUG TILT-PERIOD 1000");
         }
     }
@@ -156,7 +155,7 @@ impl Node {
         Ok(conn)
     }
 
-    /// INFO; an error where nobody answers, in a moment's time, with it.
+    /// Returns INFO, or an error if the node does not answer within five seconds.
     pub fn try_info(&self) -> io::Result<Info> {
         let mut conn = self.try_conn()?;
         conn.set_timeout(Duration::from_secs(5));
@@ -176,8 +175,8 @@ impl Node {
         }
     }
 
-    /// SIGSTOP: the node keeps its sockets and says nothing any more. Returns when all of its threads stand still, which they do when one of them
-    /// has had the processor to see the signal.
+    /// Sends SIGSTOP, so the node keeps its sockets but stops responding. Returns once all its threads have stopped,
+    /// which needs one of them to be scheduled.
     #[track_caller]
     pub fn pause(&self) {
         let server = self.server();
@@ -194,7 +193,7 @@ impl Node {
         self.server.as_mut().expect("a node that was not killed").assert_healthy();
     }
 
-    /// Whether this is Basalt itself, not a redis-server that plays it.
+    /// Returns whether this is really Basalt, and not a redis-server standing in for it.
     pub fn is_basalt(&self) -> bool {
         self.server().flavour == Flavour::Basalt
     }
@@ -215,7 +214,7 @@ impl Node {
 
     #[track_caller]
     pub fn info(&self) -> Info {
-        // Sentinel ends all clients of a node when it gives it a role: asked again, it answers.
+        // Sentinel disconnects a node's clients when it changes the node's role, so retry.
         for _ in 0..10 {
             match self.try_info() {
                 Err(e) if is_gone(&e) => {}
@@ -225,7 +224,7 @@ impl Node {
         panic!("port {} ends every connection that asks for INFO", self.port);
     }
 
-    /// REPLICAOF a port of this machine: that of a node, or of a link to one.
+    /// Sends REPLICAOF for a local port, which belongs to a node or to a proxy.
     #[track_caller]
     pub fn replicate(&self, port: u16) {
         assert_eq!(self.conn().cmd(&format!("REPLICAOF 127.0.0.1 {port}")).text(), "OK");
@@ -248,7 +247,7 @@ impl Node {
 pub struct Info(HashMap<String, String>);
 
 impl Info {
-    /// An error where nobody answers, in a moment's time, with INFO.
+    /// Fetches INFO from a port. Fails if there is no answer within five seconds.
     pub fn of(port: u16) -> io::Result<Info> {
         let mut conn = Conn::try_open(&format!("127.0.0.1:{port}"))?;
         conn.set_timeout(Duration::from_secs(5));
@@ -289,7 +288,7 @@ impl Info {
         self.is_replica() && self.text("master_link_status") == "up"
     }
 
-    /// What the node has of the stream: received and applied on a replica, written on a primary.
+    /// Returns the replication offset: applied on a replica, written on a primary.
     pub fn offset(&self) -> i64 {
         self.number(if self.is_replica() { "slave_repl_offset" } else { "master_repl_offset" })
     }

@@ -1,4 +1,4 @@
-//! What /proc tells of a process: memory, processor time, context switches.
+//! Reads a process's memory use, CPU time and context switches from /proc.
 
 use std::fs;
 use std::time::Duration;
@@ -8,7 +8,7 @@ pub fn rss(pid: u32) -> u64 {
     status_field(&format!("/proc/{pid}/status"), "VmRSS:").unwrap_or(0) * 1024
 }
 
-/// Resident bytes at their highest.
+/// Peak resident bytes.
 pub fn peak_rss(pid: u32) -> u64 {
     status_field(&format!("/proc/{pid}/status"), "VmHWM:").unwrap_or(0) * 1024
 }
@@ -22,17 +22,17 @@ fn status_field(path: &str, field: &str) -> Option<u64> {
 pub fn is_stopped(pid: u32) -> bool {
     tasks(pid).all(|dir| {
         let stat = fs::read_to_string(format!("{dir}/stat")).unwrap_or_default();
-        // Behind the name in parentheses, which may hold anything.
+        // The state follows the name in parentheses, which may contain any character.
         stat.rfind(')').is_some_and(|at| stat[at + 1..].trim_start().starts_with('T'))
     })
 }
 
-/// Processor time a process has used so far, all its threads together.
+/// CPU time that a process has used so far, summed over its threads.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cpu {
-    /// Time on a processor, in nanoseconds where the kernel keeps them, else in clock ticks.
+    /// Total CPU time, with nanosecond resolution if the kernel provides it, otherwise in clock ticks.
     pub total: Duration,
-    /// In clock ticks of 10 ms: good for a ratio over a run of seconds.
+    /// User time. Its resolution of 10 ms is enough for a ratio over several seconds.
     pub user: Duration,
     pub sys: Duration,
 }
@@ -49,7 +49,7 @@ impl Cpu {
 
 pub fn cpu(pid: u32) -> Cpu {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The second field is the name in parentheses and may hold anything; the numbers start behind it.
+    // The second field is the name in parentheses, which may contain any character. The numbers follow it.
     let numbers: Vec<u64> = match stat.rfind(')') {
         Some(at) => stat[at + 1..].split_whitespace().map(|n| n.parse().unwrap_or(0)).collect(),
         None => Vec::new(),
@@ -62,7 +62,7 @@ pub fn cpu(pid: u32) -> Cpu {
     Cpu { total: if fine.is_zero() { user + sys } else { fine }, user, sys }
 }
 
-/// Processor time of the threads whose names begin so.
+/// Returns the CPU time of the threads whose names start with `named`.
 pub fn cpu_of_threads(pid: u32, named: &str) -> Duration {
     let is_named = |dir: &String| fs::read_to_string(format!("{dir}/comm")).is_ok_and(|name| name.starts_with(named));
     tasks(pid).filter(is_named).filter_map(|dir| on_cpu(&dir)).sum()
@@ -73,12 +73,12 @@ fn on_cpu(task: &str) -> Option<Duration> {
     text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
 }
 
-/// Times the process went to sleep by itself.
+/// Returns the number of voluntary context switches.
 pub fn voluntary_switches(pid: u32) -> u64 {
     tasks(pid).filter_map(|dir| status_field(&format!("{dir}/status"), "voluntary_ctxt_switches:")).sum()
 }
 
-/// Sets the soft limit of a child process.
+/// Sets a child process's soft limit on open files.
 pub fn limit_open_files(pid: u32, to: u64) {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: fills and reads a live local.

@@ -1,25 +1,26 @@
-//! Three Sentinels, each Basalt's or the distribution's, that look after one group of nodes.
+//! Three Sentinels, each from Basalt or Redis, that monitor one group of nodes.
 
 use super::{Kind, Node, wait_up_to};
 use std::time::Duration;
 
-/// Several elections, the ten seconds that Sentinel gives an old primary, and the thirty of tilt mode after the machine has stalled.
+/// Timeout that covers several elections, Sentinel's ten-second wait for an old primary, and thirty seconds of tilt
+/// mode after a stall.
 pub const BOUND: Duration = Duration::from_secs(120);
 
-/// A `down-after-milliseconds` with which no node is taken for down, however busy the machine is.
+/// A `down-after-milliseconds` so long that no node is marked down, however busy the machine is.
 pub const NEVER_DOWN_MS: u32 = 600_000;
 
 pub struct Sentinels(pub Vec<Node>);
 
 impl Sentinels {
-    /// Three of the distribution's, over a primary that has its replicas already, and that counts as down when it has not answered for so long.
+    /// Starts three Redis Sentinels for a primary whose replicas are already attached.
     #[track_caller]
     pub fn over(primary: &Node, replicas: &[&Node], down_after_ms: u32) -> Sentinels {
         let lines = format!("sentinel down-after-milliseconds group {down_after_ms}");
         Sentinels::of([Kind::Redis; 3], primary, replicas, &lines)
     }
 
-    /// Three of these kinds, with further lines in their files.
+    /// Starts three Sentinels of the given kinds, with extra configuration lines.
     #[track_caller]
     pub fn of(kinds: [Kind; 3], primary: &Node, replicas: &[&Node], lines: &str) -> Sentinels {
         let mut text = format!("sentinel monitor group 127.0.0.1 {} 2\n", primary.port);
@@ -54,7 +55,7 @@ impl Sentinels {
         }
     }
 
-    /// SENTINEL FAILOVER, as soon as it is possible.
+    /// Retries SENTINEL FAILOVER until it is accepted.
     #[track_caller]
     pub fn fail_over(&self) {
         let begun = || self.0[0].conn().cmd("SENTINEL FAILOVER group").text() == "OK";
@@ -62,14 +63,14 @@ impl Sentinels {
     }
 }
 
-/// The port of what a Sentinel calls the group's primary now.
+/// Returns the port of the node that a Sentinel currently reports as the primary.
 #[track_caller]
 pub fn named(sentinel: &Node) -> u16 {
     let address = sentinel.conn().cmd("SENTINEL GET-MASTER-ADDR-BY-NAME group").items();
     address[1].text().parse().expect("a port")
 }
 
-/// One field of what a Sentinel tells of the primary that it watches.
+/// Returns one field of SENTINEL MASTER.
 #[track_caller]
 pub fn field(sentinel: &Node, name: &str) -> String {
     let reply = sentinel.conn().cmd("SENTINEL MASTER group");

@@ -1,4 +1,4 @@
-//! Starting, watching and ending a server process.
+//! Starts, monitors and stops a server process.
 
 use super::{Conn, PATIENCE, Reply, conn, proc};
 use std::collections::HashMap;
@@ -16,32 +16,32 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-/// Which program a binary turned out to be, whoever it plays.
+/// The program that a binary really is, even if it stands in for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavour {
     Basalt,
     Redis,
 }
 
-/// Directives that only Basalt knows, each with one value: left out when a redis-server plays Basalt.
+/// Basalt-only directives, each with one value. They are omitted when a redis-server stands in for Basalt.
 const OWN_DIRECTIVES: [&str; 6] =
     ["--shards", "--shards-balance", "--pin", "--io-driver", "--core-endpoints", "--core-port-base"];
 
-/// Tests take their ports from below the range the kernel gives to outgoing connections, so that neither takes the other's.
+/// Test ports lie below the kernel's ephemeral range, so they do not collide with outgoing connections.
 const FIRST_PORT: u32 = 17_000;
 const PORTS: u32 = 15_000;
-/// A port given out must be clear of its neighbours: a test may use some following ones for per-core endpoints.
+/// Distance between allocated ports. A test may use the following ports for per-shard endpoints.
 const PORT_STRIDE: u32 = 20;
 
-/// A port that nobody listens on, with some free ones behind it: no other process gets it as long as this one lives, and this one gets it again only after
-/// all others.
+/// Returns a free port that is followed by further free ports. No other test process gets it while this one lives, and
+/// this process reuses it only after all other ports.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     static CLAIMS: Mutex<BTreeMap<u16, UnixListener>> = Mutex::new(BTreeMap::new());
     for _ in 0..PORTS / PORT_STRIDE {
         let step = NEXT.fetch_add(1, Ordering::Relaxed) + std::process::id() * 7;
         let port = (FIRST_PORT + step * PORT_STRIDE % PORTS) as u16;
-        // A name that is a lock between processes, and that the kernel frees with them.
+        // An abstract socket name acts as a lock between processes, which the kernel releases on exit.
         let name = UnixAddr::from_abstract_name(format!("basalt-test-port-{port}")).expect("a short name");
         let mut claims = CLAIMS.lock().expect("nothing panics while it holds the claims");
         if let Entry::Vacant(unclaimed) = claims.entry(port) {
@@ -76,7 +76,7 @@ fn flavour_of(binary: &Path) -> Flavour {
     })
 }
 
-/// A directory that goes away with its value.
+/// A temporary directory that is removed on drop.
 pub struct TempDir(PathBuf);
 
 impl TempDir {
@@ -95,12 +95,13 @@ impl TempDir {
 
 impl Drop for TempDir {
     fn drop(&mut self) {
-        // What is left over is in the system's temporary directory; nothing to gain from failing here.
+        // Ignore errors: leftovers are in the system's temporary directory.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// A command line being put together. `start` is for a server that must come up; `run` for one that may refuse.
+/// A builder for a server's command line. Use `start` for a server that must come up, and `run` for one that should
+/// exit.
 pub struct Launch {
     binary: PathBuf,
     port: u16,
@@ -110,9 +111,9 @@ pub struct Launch {
     stdin: Option<Vec<u8>>,
     unix_socket: bool,
     defaults: bool,
-    /// What stands before the server in the command line.
+    /// A wrapper command that precedes the server on the command line.
     through: Vec<String>,
-    /// Run in the process before the program is.
+    /// A hook that runs between fork and exec.
     prepare: Option<fn() -> std::io::Result<()>>,
     dir: Arc<TempDir>,
 }
@@ -126,7 +127,7 @@ impl Launch {
         Launch::of(redis_binary())
     }
 
-    /// The distribution's Sentinel, which takes its configuration file and nothing else.
+    /// Launches redis-sentinel, which takes only a configuration file.
     pub fn sentinel() -> Launch {
         let binary = std::env::var_os("REDIS_SENTINEL").map_or_else(|| PathBuf::from("redis-sentinel"), PathBuf::from);
         Launch::of(binary).bare()
@@ -157,7 +158,8 @@ impl Launch {
         self
     }
 
-    /// Writes a configuration file into the server's directory and passes it first. `{dir}` and `{port}` stand for the server's.
+    /// Writes a configuration file into the server's directory and passes it first. `{dir}` and `{port}` stand for the
+    /// server's.
     pub fn config(mut self, name: &str, text: &str) -> Launch {
         let path = self.dir.path().join(name);
         fs::write(&path, self.fill_in(text)).unwrap_or_else(|e| panic!("writing {}: {e}", path.display()));
@@ -165,7 +167,7 @@ impl Launch {
         self
     }
 
-    /// Takes the directory of another run, with all that is in it, and passes a configuration file from it first.
+    /// Reuses the directory of an earlier run, and passes a configuration file from it first.
     pub fn again(mut self, dir: &Arc<TempDir>, file: &Path) -> Launch {
         self.dir = Arc::clone(dir);
         self.file = Some(file.to_string_lossy().into_owned());
@@ -190,7 +192,7 @@ impl Launch {
         self
     }
 
-    /// Lets `f` limit the process before the program runs in it. Only what is safe between fork and exec.
+    /// Runs `f` in the child before exec, for example to set limits. It must be async-signal-safe.
     pub fn prepare(mut self, f: fn() -> std::io::Result<()>) -> Launch {
         self.prepare = Some(f);
         self
@@ -204,7 +206,7 @@ impl Launch {
         self.dir.path()
     }
 
-    /// The directory, to be used `again`.
+    /// Returns the directory, for reuse with `again`.
     pub fn shared_dir(&self) -> Arc<TempDir> {
         Arc::clone(&self.dir)
     }
@@ -239,11 +241,11 @@ impl Launch {
             && serves
             && self.flavour() == Flavour::Basalt
         {
-            // Before the test's own words, of which the last counts.
+            // This precedes the test's own arguments, so they can override it.
             command.arg("--io-driver").arg(driver);
         }
         if serves && self.flavour() == Flavour::Basalt && self.names_shards() {
-            // Such tests count on where keys and connections are.
+            // Tests that set the shard count rely on keys and connections staying on their shards.
             command.arg("--shards-balance").arg(std::env::var_os("BASALT_TEST_BALANCE").unwrap_or("no".into()));
         }
         let mut args = self.args.iter().map(|a| self.fill_in(a));
@@ -257,13 +259,13 @@ impl Launch {
         command
     }
 
-    /// Runs the server by another program, which must become it: `ip netns exec`.
+    /// Runs the server through a wrapper that execs it, such as `ip netns exec`.
     pub fn through(mut self, words: &[&str]) -> Launch {
         self.through = words.iter().map(|&word| word.to_owned()).collect();
         self
     }
 
-    /// Starts the process, its output going to the end of `server.log` in its directory.
+    /// Starts the process and appends its output to `server.log` in its directory.
     pub fn spawn(self) -> Server {
         let log = self.dir.path().join("server.log");
         let out = File::options().create(true).append(true).open(&log);
@@ -286,7 +288,7 @@ impl Launch {
         server
     }
 
-    /// Runs a process that is expected to end by itself; its status and all it said.
+    /// Runs a process that is expected to exit. Returns its status and output.
     #[track_caller]
     pub fn run(self) -> (ExitStatus, String) {
         let mut server = self.spawn();
@@ -315,7 +317,7 @@ impl Server {
         Launch::redis().args(args).start()
     }
 
-    /// Whether this is Basalt itself; a test of what only Basalt has says that it is skipped and returns when it is not.
+    /// Returns whether this is really Basalt. If not, prints that the Basalt-only test `what` is skipped.
     pub fn is_basalt_or_say(&self, what: &str) -> bool {
         if self.flavour == Flavour::Redis {
             println!("skipped: {what} is Basalt's own, and a redis-server plays Basalt here");
@@ -383,7 +385,7 @@ impl Server {
         self.dir.path().join("server.sock")
     }
 
-    /// All the process has written to standard output and error.
+    /// Returns everything that the process has written to standard output and standard error.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
@@ -405,14 +407,14 @@ impl Server {
         unsafe { libc::kill(self.pid() as libc::pid_t, signal) };
     }
 
-    /// SIGTERM, and the status the process then ends with.
+    /// Sends SIGTERM and returns the exit status.
     #[track_caller]
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(libc::SIGTERM);
         self.wait_for_end()
     }
 
-    /// The server still runs and answers: what must hold after every attack on it.
+    /// Asserts that the server is still running and answering.
     #[track_caller]
     pub fn assert_healthy(&mut self) {
         if let Some(status) = self.poll_end() {
@@ -426,7 +428,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if self.poll_end().is_none() {
-            // It may end between the two calls, which is what is wanted.
+            // Errors only mean that the process has already exited.
             let _ = self.child.kill();
             let _ = self.child.wait();
         }

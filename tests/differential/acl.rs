@@ -1,13 +1,16 @@
-//! Random users and random commands beside redis-server: the replies to ACL SETUSER, GETUSER and DRYRUN, the errors of the commands, and ACL LOG.
+//! Compares ACL behaviour with redis-server's for random users and commands: the replies to ACL SETUSER, GETUSER and
+//! DRYRUN, the commands' errors, and ACL LOG.
 //!
-//! `BASALT_ACL_CASES` (4000) is the number of commands. What is meant to differ from Redis 7.0, as Redis 7.2 changed it:
-//! - the wording of denials ([`in_new_words`])
-//! - GETUSER's `commands` repeats the rules instead of deriving them anew: redis-server is given Basalt's description of every second user instead
-//! - WAIT is in `@blocking`
-//! - entries of the log have ids and timestamps
+//! `BASALT_ACL_CASES` (default 4000) sets the number of commands. These differences from Redis 7.0 are intended,
+//! because Redis 7.2 changed them:
+//! - The wording of denials ([`in_new_words`]).
+//! - GETUSER's `commands` repeats the rules instead of deriving them. To check it, every second user is created on
+//!   redis-server from Basalt's description.
+//! - WAIT is in `@blocking`.
+//! - Log entries have IDs and timestamps.
 //!
-//! DEBUG and MODULE are enabled on redis-server, which would otherwise say that they are disabled where Basalt says NOPERM.
-//! PFMERGE always gets a source: without one, Redis 7.0 does not check the destination.
+//! DEBUG and MODULE are enabled on redis-server, which would otherwise report them as disabled where Basalt replies
+//! NOPERM. PFMERGE always gets a source, because Redis 7.0 does not check the destination without one.
 
 use crate::common::{Conn, Reply, Rng, Server, seed};
 
@@ -28,7 +31,7 @@ struct Vocabulary {
     categories: Vec<String>,
     /// The commands that both servers have.
     names: Vec<String>,
-    /// Those with keys at fixed places, and their arities.
+    /// The commands whose keys are at fixed positions, with their arities.
     plain: Vec<(String, i64)>,
 }
 
@@ -61,7 +64,7 @@ impl Vocabulary {
         rules.join(" ")
     }
 
-    /// A command, and whether it does no harm to run it.
+    /// Returns a random command, and whether it is safe to run.
     fn command(&self, rng: &mut Rng) -> (String, bool) {
         let is_harmless = rng.chance(3);
         let template = if is_harmless {
@@ -109,7 +112,7 @@ fn fields(maps: &[Reply], names: &[&str]) -> Vec<Reply> {
     maps.iter().flat_map(|map| names.iter().map(|name| map.get(name).expect(name))).collect()
 }
 
-/// Gives both servers a new user `u`; its rules.
+/// Creates a new user `u` on both servers, and returns its rules.
 fn next_user(admins: &mut [Conn; 2], vocabulary: &Vocabulary, rng: &mut Rng) -> String {
     let rules = loop {
         let selectors: Vec<_> = (0..rng.below(3)).map(|_| format!("({})", vocabulary.rules(rng))).collect();

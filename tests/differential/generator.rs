@@ -1,4 +1,4 @@
-//! What commands are made of: keys of a small pool, so that they meet, and values at the edges of what servers handle.
+//! Generates command arguments: keys from a small pool, so that commands interact, and edge-case values.
 
 use crate::common::Rng;
 use crate::common::conn::Reply;
@@ -6,16 +6,16 @@ use std::collections::VecDeque;
 
 pub type Args = Vec<Vec<u8>>;
 
-/// How many keys of each kind there are: few, so that commands meet existing values of every kind.
+/// Number of keys of each kind. It is small, so that commands hit existing values of every type.
 const KEYS: usize = 14;
-/// One key in so many carries the common hash tag.
+/// On average, one in this many keys has the common hash tag.
 const TAGGED_ONE_IN: usize = 3;
 
 pub struct Gen {
     pub rng: Rng,
-    /// Steps that follow from one already made: the rest of a sequence.
+    /// The queued remaining steps of a sequence.
     pub next: VecDeque<Step>,
-    /// A key that every other command is to be about.
+    /// A key that about half of the commands use.
     pub focus: Option<Vec<u8>>,
     /// DUMP payloads of values of many kinds, made by the redis-server of this run.
     pub payloads: Vec<Vec<u8>>,
@@ -51,7 +51,7 @@ impl Gen {
         }
     }
 
-    /// Keys for one command: of one hash tag, of none, on one core or on several.
+    /// Returns keys for one command. They may or may not share a hash tag or a shard.
     pub fn keys(&mut self, count: usize) -> Args {
         (0..count).map(|_| self.key()).collect()
     }
@@ -113,7 +113,7 @@ impl Gen {
         ])
     }
 
-    /// A decimal integer, often at a limit, sometimes written in a way that is none to Redis.
+    /// Returns a decimal integer, often at a limit, and sometimes in a form that Redis rejects.
     pub fn int(&mut self) -> Vec<u8> {
         const EDGES: [&str; 26] = [
             "0",
@@ -188,7 +188,7 @@ impl Gen {
         }
     }
 
-    /// A time to live that is over at once or lasts the whole run, in the unit given.
+    /// Returns a TTL, in the given unit, that has either already passed or outlasts the run.
     pub fn ttl(&mut self, unit_ms: i64) -> Vec<u8> {
         match self.rng.below(12) {
             0 => self.int_for_time(),
@@ -198,7 +198,7 @@ impl Gen {
         }
     }
 
-    /// A point in time, long ago or far ahead, in the unit given.
+    /// Returns a timestamp, in the given unit, that is long past or far ahead.
     pub fn time(&mut self, unit_ms: i64) -> Vec<u8> {
         match self.rng.below(10) {
             0 => self.int_for_time(),
@@ -207,7 +207,7 @@ impl Gen {
         }
     }
 
-    /// An odd number that is no time near the present, where the outcome would depend on the clock.
+    /// Returns an unusual time value. It is never near the present, where the outcome would depend on the clock.
     fn int_for_time(&mut self) -> Vec<u8> {
         const ODD: [&str; 11] = [
             "abc",
@@ -225,7 +225,7 @@ impl Gen {
         self.rng.pick(&ODD).as_bytes().to_vec()
     }
 
-    /// The word in a letter case picked at random.
+    /// Returns the word unchanged or, at random, in lower case.
     pub fn spelled(&mut self, word: &str) -> Vec<u8> {
         let lower = self.rng.chance(3);
         if lower { word.to_ascii_lowercase().into_bytes() } else { word.as_bytes().to_vec() }
@@ -251,10 +251,11 @@ impl Gen {
         self.rng.pick(&PATTERNS).as_bytes().to_vec()
     }
 
-    /// Sometimes spoils a well-formed command: one argument too many, too few, or replaced.
+    /// Occasionally mutates a well-formed command by adding, removing or replacing an argument.
     pub fn maybe_spoil(&mut self, args: &mut Args) {
-        // COMMAND without its last words lists a whole server, other commands included; a HELLO that fails on its last word has already
-        // named the connection in Redis 7.0; SPOP without its count takes any member; a walk without its options ends somewhere.
+        // These are never mutated. A shortened COMMAND lists all of a server's commands. A HELLO that fails on its last
+        // argument has already named the connection in Redis 7.0. SPOP without a count takes a random member. A scan
+        // without its options stops at an arbitrary point.
         const WHOLE: [&[u8]; 6] = [b"COMMAND", b"HELLO", b"SPOP", b"SSCAN", b"HSCAN", b"ZSCAN"];
         if !self.rng.chance(25) || WHOLE.contains(&args[0].as_slice()) {
             return;
@@ -269,7 +270,7 @@ impl Gen {
     }
 }
 
-/// A command line from words, and from pieces that are not text.
+/// Splits a command line into arguments.
 pub fn words(line: &str) -> Args {
     line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect()
 }
@@ -279,24 +280,24 @@ pub fn with(mut args: Args, more: impl IntoIterator<Item = Vec<u8>>) -> Args {
     args
 }
 
-/// How the replies of a command are held against each other.
+/// How the two servers' replies to a command are compared.
 #[derive(Clone, Copy)]
 pub enum Compare {
     /// Byte for byte.
     Exact,
     /// Integers that depend on the clock may differ by this much; anything else is exact.
     Within(i64),
-    /// An array whose order is free.
+    /// An array in any order.
     AnyOrder,
-    /// The same type of reply, whatever it holds: an array also of the same length.
+    /// The same reply type, and for arrays the same length. Contents are ignored.
     Shape,
-    /// The same type at the top only.
+    /// The same top-level reply type.
     Kind,
-    /// After both replies went through the function, exact.
+    /// Exact, after normalising both replies with this function.
     Through(fn(Reply) -> Reply),
 }
 
-/// A difference that is meant: recognised by its command and both replies.
+/// An intended difference, recognised by its command and both replies.
 pub struct Known {
     pub reason: &'static str,
     pub matches: fn(args: &[Vec<u8>], redis: &Reply, basalt: &Reply) -> bool,
@@ -305,15 +306,17 @@ pub struct Known {
 pub enum Step {
     /// One command, one reply.
     Command(Args, Compare),
-    /// A whole iteration of SCAN with these options after the cursor: the sets of keys must be the same.
+    /// A full SCAN iteration with these options. The sets of keys must be equal.
     Scan(Args),
-    /// One command and one reply on another connection, when all replies are there that are due on the script's own.
+    /// One command on the second connection, sent after all replies on the main connection have arrived.
     Aside(Args, Compare),
-    /// One command, and all that comes back before the answer to a PING behind it: pub/sub has commands of several replies.
+    /// One command and everything received before the reply to a following PING. Pub/Sub commands can have several
+    /// replies.
     Talk(Args),
-    /// A PUBLISH on another connection, its reply, and as many messages on the script's own, in whatever order.
+    /// A PUBLISH on the second connection. Its reply gives the number of messages to read on the main one, in any
+    /// order.
     Publish(Args),
-    /// Bytes on a connection of their own, all that comes back until the server closes compared.
+    /// Raw bytes on a new connection. Everything received until the server closes it is compared.
     Raw(Vec<u8>),
 }
 
@@ -331,16 +334,17 @@ pub const fn ruled(weight: usize, compare: Compare, make: fn(&mut Gen) -> Args) 
     Rule { weight, make, compare }
 }
 
-/// One in how many steps, and how it is made.
+/// A generator of special steps, used for one in `n` steps: `(n, generator)`.
 type Special = (usize, fn(&mut Gen) -> Step);
 
 pub struct Family {
     pub name: &'static str,
     pub rules: &'static [Rule],
-    /// Steps that are more than a command, and one in how many steps is one.
+    /// Steps that are more than a single command.
     pub special: Option<Special>,
     pub known: &'static [Known],
-    /// Whether every command of it leaves the state comparable (the connection family switches databases and protocols).
+    /// Whether the final state can be compared. False for families such as `connection`, which switches databases and
+    /// protocols.
     pub check_dumps: bool,
 }
 
@@ -358,7 +362,7 @@ impl Family {
         Step::Command(args, compare)
     }
 
-    /// A command by one of the rules.
+    /// Generates a command from a randomly chosen rule.
     pub fn command(&self, make: &mut Gen) -> (Args, Compare) {
         let total: usize = self.rules.iter().map(|r| r.weight).sum();
         let mut at = make.rng.below(total);

@@ -1,21 +1,21 @@
-//! Seeded random scripts sent to Basalt and to the distribution's redis-server, every reply compared byte for byte.
+//! Differential tests: seeded random scripts are sent to Basalt and to redis-server, and every reply is compared.
 //!
 //! How it works
-//! - a `Family` is a weighted list of rules; a `Rule` makes one command from the `Gen` (keys of a small pool, values of the kinds
-//!   that break servers) and says how its replies are compared; a family may give up a reply only by naming a `Compare`
-//! - commands go out in pipelines; every `CHECKPOINT` commands DEBUG DIGEST of both servers must agree; at the end also the
-//!   keys, types, encodings and expiry times of every database, and each key's DUMP must restore on the other server
-//! - a difference that is meant is listed in the family's `known`, with its reason; nothing else is forgiven
-//! - the first failure is shrunk to a short script by replaying parts of it on emptied servers, and printed with the seed
-//! - expiry times are far away or already past, so that no reply depends on how fast a server is
+//! - A `Family` is a weighted list of rules. A `Rule` builds one command from the `Gen` (keys from a small pool,
+//!   edge-case values). Replies must match byte for byte unless the rule names a looser `Compare`.
+//! - Commands are pipelined. Every `CHECKPOINT` commands, DEBUG DIGEST must agree. At the end the keys, types,
+//!   encodings and expiry times of every database must agree too, and each key's DUMP must restore on the other server.
+//! - Intended differences are listed in the family's `known`, with their reasons. Any other difference fails.
+//! - The first failure is shrunk to a short script by replaying parts of it on emptied servers, and printed with the
+//!   seed.
+//! - Expiry times are far away or already past, so that no reply depends on a server's speed.
+//! - A family may generate sequences of steps, with commands from a second connection in between.
 //!
-//! - a family may make sequences of steps, and let a second connection do something in between
+//! Each family runs with one shard and with two, over the same keys. No reply may reveal the shard count.
 //!
-//! Each family runs with one shard and with two, over the same keys: nothing may tell how many there are.
+//! `BASALT_DIFF_COMMANDS` (default 20000) sets the number of commands per family. `BASALT_TEST_SEED` repeats a run.
 //!
-//! `BASALT_DIFF_COMMANDS` (20000) is the number of commands a family; `BASALT_TEST_SEED` repeats a run.
-//!
-//! To add a family: write its rules in a file of `families/`, and add it to the list at the end of this one.
+//! To add a family, write its rules in a file in `families/` and add it to the list at the end of this file.
 
 mod acl;
 #[path = "../common/mod.rs"]

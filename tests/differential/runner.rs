@@ -1,4 +1,4 @@
-//! Drives both servers through a script, compares, and shrinks what fails.
+//! Runs a script on both servers, compares the results, and shrinks a failing script.
 
 use crate::common::conn::{Conn, Reply, encode, escape};
 use crate::common::server::exchange;
@@ -13,16 +13,16 @@ const DEFAULT_COMMANDS: usize = 20_000;
 const PIPELINE: usize = 50;
 /// A pipeline is written before any of its replies is read, so it must fit into socket buffers.
 const PIPELINE_BYTES: usize = 32 * 1024;
-/// The smallest limit of string lengths there is, so that scripts meet it without building strings of 512 MB.
+/// The lowest allowed limit on string length, so that scripts reach it without building strings of 512 MB.
 const LONGEST_STRING: &str = "1mb";
-/// The data sets are compared after so many steps.
+/// Number of steps between comparisons of the data sets.
 const CHECKPOINT: usize = 2_000;
-/// The most replays that shrinking a failure may take.
+/// Maximum replays when shrinking a failure.
 const SHRINK_REPLAYS: usize = 400;
-/// As much of a reply as a report shows.
+/// Maximum length of a reply in a failure report.
 const SHOWN_CHARS: usize = 2_000;
 const DATABASES: usize = 16;
-/// Two clocks read in two processes, one after another.
+/// Tolerance for times, which two processes read from the clock at different moments.
 const CLOCK_SLACK_MS: i64 = 5_000;
 
 /// One server and the connection that the script runs on.
@@ -30,7 +30,7 @@ struct Side {
     name: &'static str,
     server: Server,
     conn: Conn,
-    /// The other connection, of `Step::Aside` and `Step::Publish`.
+    /// The second connection, for `Step::Aside` and `Step::Publish`.
     aside: Conn,
 }
 
@@ -40,7 +40,7 @@ impl Side {
         Side { name, server, conn, aside }
     }
 
-    /// Back to an empty server and a fresh connection.
+    /// Empties the server and opens fresh connections.
     fn start_over(&mut self) {
         (self.conn, self.aside) = (self.server.conn(), self.server.conn());
         self.conn.ok("FLUSHALL");
@@ -49,12 +49,12 @@ impl Side {
         self.conn.ok(&format!("CONFIG SET proto-max-bulk-len {LONGEST_STRING}"));
     }
 
-    /// One command on the other connection.
+    /// Runs one command on the second connection.
     fn ask_aside(&mut self, args: &Args) -> Result<Reply, String> {
         self.aside.send(args).and_then(|()| self.aside.read()).map_err(|e| format!("{}: {e}", self.name))
     }
 
-    /// One command, and all that comes back before the answer to a PING behind it.
+    /// Sends a command and a PING, and returns everything received before the PING's reply.
     fn talk(&mut self, args: &Args) -> Result<Vec<Reply>, String> {
         const MARK: &[u8] = b"that was all";
         let mut bytes = encode(args);
@@ -64,7 +64,7 @@ impl Side {
         loop {
             let reply = self.reply()?;
             let marks = |reply: &Reply| *reply == Reply::Bulk(MARK.to_vec());
-            // As a reply of its own, or behind `pong` where only messages go.
+            // The marker is a plain reply, or follows `pong` on a subscribed RESP2 connection.
             if marks(&reply) || matches!(&reply, Reply::Array(items) if items.len() == 2 && marks(&items[1])) {
                 return Ok(heard);
             }
@@ -72,13 +72,13 @@ impl Side {
         }
     }
 
-    /// So many messages, in an order that does not depend on how a server keeps its patterns.
+    /// Reads `count` messages and sorts them, because their order depends on how a server stores its patterns.
     fn messages(&mut self, count: i64) -> Result<Reply, String> {
         let heard = (0..count).map(|_| self.reply()).collect::<Result<Vec<_>, _>>()?;
         Ok(sorted(&Reply::Array(heard)))
     }
 
-    /// A reply, or what became of the connection instead.
+    /// Reads a reply, or describes the connection error.
     fn reply(&mut self) -> Result<Reply, String> {
         self.conn.read().map_err(|e| format!("{}: {e}", self.name))
     }
@@ -87,12 +87,12 @@ impl Side {
 struct Pair {
     redis: Side,
     basalt: Side,
-    /// How often each meant difference was met.
+    /// How often each intended difference occurred.
     forgiven: BTreeMap<&'static str, usize>,
 }
 
 struct Mismatch {
-    /// The step it was seen at; a difference of state belongs to the last step before it.
+    /// The step at which it was detected. A state difference is attributed to the last step before the check.
     step: usize,
     what: String,
 }
@@ -160,7 +160,7 @@ fn payloads(redis: &mut Conn) -> Vec<Vec<u8>> {
     payloads
 }
 
-/// How many of the next steps go out together: none if the first is not a plain command.
+/// Returns how many of the next steps form one pipeline, or 0 if the first is not a plain command.
 fn pipeline_len(steps: &[&Step]) -> usize {
     let mut bytes = 0;
     let fits = |step: &&&Step| match step {
@@ -291,7 +291,7 @@ impl Pair {
     }
 
     fn same_digest(&mut self) -> Result<(), String> {
-        // On connections of their own: the script's may speak RESP3 or be in another database.
+        // Use fresh connections, because the script's may use RESP3 or another database.
         let digest = |server: &Server| {
             let mut conn = server.conn();
             forget_expired(&mut conn);
@@ -329,7 +329,7 @@ impl Pair {
     }
 }
 
-/// A digest counts keys that have expired as long as nobody has met them; SCAN meets them all.
+/// Removes expired keys with a full SCAN. A digest includes expired keys until they are accessed.
 fn forget_expired(conn: &mut Conn) {
     for db in 0..DATABASES {
         conn.ok(&format!("SELECT {db}"));
@@ -361,10 +361,10 @@ fn same_key(redis: &mut Conn, basalt: &mut Conn, key: &[u8], dumps: bool) -> Res
     Ok(())
 }
 
-/// What either server dumps restores on the other to the same value.
+/// Checks that each server's DUMP restores to the same value on the other.
 fn same_dump(redis: &mut Conn, basalt: &mut Conn, key: &[u8]) -> Result<(), String> {
     const COPY: &[u8] = b"differential:restored";
-    // A digest tells whether a key expires, so the copy must as well.
+    // A digest reflects whether a key has an expiry, so the copy needs one too.
     let ttl: &[u8] = if redis.argv::<&[u8]>(&[b"PTTL", key]).int() > 0 { b"1000000000" } else { b"0" };
     let digest = redis.argv::<&[u8]>(&[b"DEBUG", b"DIGEST-VALUE", key]);
     let (there, here) = match (redis.argv::<&[u8]>(&[b"DUMP", key]), basalt.argv::<&[u8]>(&[b"DUMP", key])) {
@@ -382,7 +382,7 @@ fn same_dump(redis: &mut Conn, basalt: &mut Conn, key: &[u8]) -> Result<(), Stri
     Ok(())
 }
 
-/// All keys that a whole iteration returns; an error reply as its only element.
+/// Returns all keys from a full SCAN, or an error reply as the only element.
 fn scan(conn: &mut Conn, options: &[Vec<u8>]) -> io::Result<BTreeSet<Vec<u8>>> {
     let mut cursor = b"0".to_vec();
     let mut keys = BTreeSet::new();
@@ -417,7 +417,7 @@ fn agree(compare: Compare, redis: &Reply, basalt: &Reply) -> bool {
 
 fn within(redis: &Reply, basalt: &Reply, slack: i64) -> bool {
     match (redis, basalt) {
-        // -1 and -2 are no times: they say that there is none.
+        // -1 and -2 mean that there is no expiry, and must match exactly.
         (Reply::Int(a), Reply::Int(b)) if *a >= 0 && *b >= 0 => a.abs_diff(*b) <= slack.unsigned_abs(),
         _ => redis == basalt,
     }
@@ -468,7 +468,7 @@ fn shape(reply: &Reply, depth: usize) -> String {
     }
 }
 
-/// Removes ever smaller runs of steps as long as what remains still fails.
+/// Shrinks a failing script by removing ever smaller runs of steps, as long as the remainder still fails.
 fn shrink<'s>(pair: &mut Pair, family: &Family, failing: &[&'s Step], what: String) -> (Vec<&'s Step>, String) {
     let mut best: (Vec<&Step>, String) = (failing.to_vec(), what);
     let mut replays = 0;

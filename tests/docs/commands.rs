@@ -1,16 +1,16 @@
-//! The compatibility table: what Redis 7.2 and Valkey 8.1 have, group by group, and which of it is there.
+//! Generates the compatibility table: the commands of Redis 7.2 and Valkey 8.1 by group, and which ones Basalt has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt::commands::table::compatibility;
 
-/// Group, full name and first version of each command, a line each.
+/// The group, full name and first version of each command, one per line.
 const REFERENCE: &str = include_str!("commands.txt");
 
-/// A container's name and its subcommands; of a plain command there are none.
+/// Maps each command to its subcommands. A plain command has none.
 type Commands<'a> = BTreeMap<&'a str, Vec<&'a str>>;
 
-/// The groups in the order of the table, and what they are called.
+/// The groups in table order, with their titles.
 const GROUPS: [(&str, &str); 17] = [
     ("string", "Strings"),
     ("bitmap", "Bitmaps"),
@@ -86,7 +86,7 @@ fn every_group_is_in_the_table() {
     assert_eq!(known, used);
 }
 
-/// What the reference lacks came after Redis 7.2.
+/// Any command that the reference lacks must be newer than Redis 7.2.
 #[test]
 fn the_reference_is_complete() {
     let reference = reference();

@@ -1,4 +1,5 @@
-//! `src/README.md` and the code agree: folders use those below them in its table and never one above, and the functions that its walks name are there.
+//! Checks `src/README.md` against the code: a folder uses only those below it in the table, and every function named in
+//! the walks exists.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ fn folder<'a>(source: &Path, path: &'a Path) -> &'a str {
     first.expect("a name").trim_end_matches(".rs")
 }
 
-/// What production runs of a file, without comments.
+/// Returns a file's production code, without tests or comments.
 fn code(path: &Path) -> String {
     let text = fs::read_to_string(path).expect("a source");
     let text = text.split("\n#[cfg(test)]\nmod ").next().unwrap_or_default();
@@ -28,7 +29,7 @@ fn is_test(path: &Path) -> bool {
     path.iter().any(|name| is_one(&name.to_string_lossy()))
 }
 
-/// The folders that `code` names: `crate::keyspace::…`.
+/// Returns the folders that `code` refers to, as in `crate::keyspace::…`.
 fn used(code: &str) -> impl Iterator<Item = &str> {
     code.split("crate::").skip(1).map(|rest| {
         let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
@@ -43,7 +44,7 @@ fn no_folder_uses_one_above_it() {
     let floors = floors(&readme);
     let mut files: Vec<PathBuf> = Vec::new();
     super::sources(&source, &mut files);
-    // These two only name what is there.
+    // These two files only declare modules.
     let roots = [source.join("lib.rs"), source.join("main.rs")];
     files.retain(|path| !roots.contains(path) && !is_test(path.strip_prefix(&source).expect("below src")));
     assert!(files.len() > 100, "the sources are found");

@@ -1,4 +1,4 @@
-//! The tables of limits, with the numbers of the code.
+//! Generates the tables of limits from the constants in the code.
 
 use basalt::acl::limits as acl;
 use basalt::config::table;
@@ -12,7 +12,7 @@ use basalt::runtime::limits as runtime;
 use basalt::shard::limits as shard;
 use basalt::tracking;
 
-/// A size as people write it.
+/// Formats a size in bytes, KiB or MiB.
 fn bytes(count: usize) -> String {
     match count {
         _ if count.is_multiple_of(1 << 20) => format!("{} MiB", count >> 20),
@@ -35,7 +35,7 @@ fn table(rows: &[(&str, String, String)]) -> String {
     text
 }
 
-/// What users of a node may meet.
+/// Returns the table of limits that a node's users can reach.
 pub fn of_a_node() -> String {
     let effect = str::to_owned;
     table(&[
@@ -256,7 +256,7 @@ pub fn of_a_node() -> String {
     ])
 }
 
-/// What the runtime sets aside for an executor.
+/// Returns the table of resources that the runtime reserves per executor.
 pub fn of_the_runtime() -> String {
     let effect = str::to_owned;
     table(&[

@@ -1,5 +1,5 @@
-//! The documents say what the code says. Their tables stand between marker comments and are made here from the tables of the
-//! code; a document that differs fails its test. `env BASALT_WRITE_DOCS=1 cargo test --test docs` writes the tables anew.
+//! Checks that the documents match the code. Their tables, between marker comments, are generated here, and a document
+//! that differs fails its test. `env BASALT_WRITE_DOCS=1 cargo test --test docs` regenerates the tables.
 
 mod commands;
 mod layers;
@@ -23,7 +23,7 @@ fn with_part(text: &str, name: &str, content: &str) -> Result<String, String> {
     Ok(format!("{before}{open}\n{}\n\n{close}{after}", content.trim()))
 }
 
-/// Fails when a part of a document is not what the code says, or writes it, when asked to.
+/// Checks the generated parts of a document, or rewrites them if `BASALT_WRITE_DOCS` is set.
 fn check(file: &str, parts: &[(&str, String)]) {
     let path = root().join(file);
     let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{file}: {error}"));
@@ -34,7 +34,7 @@ fn check(file: &str, parts: &[(&str, String)]) {
     compare(&path, &text, &wanted);
 }
 
-/// `text` is what a document says.
+/// Compares a document's current `text` with `wanted`, or writes `wanted` if `BASALT_WRITE_DOCS` is set.
 fn compare(path: &Path, text: &str, wanted: &str) {
     let file = path.display();
     if std::env::var_os("BASALT_WRITE_DOCS").is_some() {
@@ -85,14 +85,14 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Whether `text` reads a field of that name of anything.
+/// Returns whether `text` accesses a field with this name.
 fn reads(text: &str, field: &str) -> bool {
     let access = format!(".{field}");
     let ends = |at: usize| !text[at..].starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     text.match_indices(&access).any(|(at, _)| ends(at + access.len()))
 }
 
-/// A directive that nothing reads must not be documented as if something did, and the other way round.
+/// A directive is documented as having no effect exactly if no code reads it.
 #[test]
 fn directives_without_effect_say_so() {
     let mut files = Vec::new();

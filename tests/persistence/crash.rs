@@ -1,7 +1,7 @@
-//! A node that is killed at any moment, under writes of every type: what it has acknowledged is there when it comes back, nothing is there without what came
-//! before it, and of a block all or nothing.
+//! Kills a node at random moments under writes of every type. After a restart it must have every acknowledged write, no
+//! write without its predecessors, and each block entirely or not at all.
 //!
-//! `BASALT_CRASH_ROUNDS` (4) is how often each node is killed.
+//! `BASALT_CRASH_ROUNDS` (default 4) sets how often each node is killed.
 
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Node, Rng, seed, wait_until};
@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 const CLIENTS: usize = 12;
-/// Ways to keep a number.
+/// Number of different ways in which a number is stored.
 const WAYS: u64 = 7;
 
-/// One client writes the numbers from 1 on, each in the way whose turn it is; so what is there tells which of them have been kept.
+/// A client that writes the numbers from 1 up, rotating through the ways to store them, so the data shows which writes
+/// survived.
 ///
-/// Commands that are sent together run in their order where they are for one core. So half of the clients have their keys on one and send many at once, the
-/// others have them everywhere, and wait for each reply.
+/// Pipelined commands run in order only if they are for the same shard. Half of the clients therefore keep their keys
+/// on one shard and pipeline. The others spread their keys and wait for each reply.
 struct Writer {
     prefix: String,
     most_at_once: usize,
@@ -41,7 +42,7 @@ impl Writer {
         }
     }
 
-    /// The commands that keep a number.
+    /// Returns the commands that store a number.
     fn commands(&self, number: u64) -> Vec<String> {
         let key = &self.prefix;
         match number % WAYS {
@@ -87,7 +88,7 @@ impl Writer {
         }
     }
 
-    /// The last number that was kept in each way.
+    /// Returns the last surviving number for each way of storing.
     fn kept(&self, conn: &mut Conn) -> [u64; WAYS as usize] {
         let key = &self.prefix;
         let mut ask = |command: &str, what: &str| match conn.cmd(&format!("{command} {key}:{what}")) {
@@ -105,7 +106,8 @@ impl Writer {
         [string, last(1, list), last(2, hash), last(3, set), last(4, zset), last(5, stream), left]
     }
 
-    /// Compares what is there with what was sent and acknowledged, and goes on from it. When those numbers were acknowledged that are lost.
+    /// Checks the surviving data against what was sent and acknowledged, and continues from it. Returns the
+    /// acknowledgement times of the lost writes.
     fn compare(&mut self, conn: &mut Conn) -> Vec<Instant> {
         let kept = self.kept(conn);
         let last = kept.into_iter().max().expect("several ways");
@@ -125,7 +127,7 @@ pub fn rounds() -> usize {
     text.parse().expect("BASALT_CRASH_ROUNDS must be a number")
 }
 
-/// Acknowledged writes that are lost in all.
+/// Runs the crash rounds and returns the total number of acknowledged writes that were lost.
 fn crash(shards: usize, policy: &str) -> u64 {
     let (seed, mut lost) = (seed(), 0);
     let mut rng = Rng::new(seed);
@@ -149,7 +151,7 @@ fn crash(shards: usize, policy: &str) -> u64 {
         });
         node.restart();
         if rng.chance(3) {
-            // Perhaps in the middle of reading its files.
+            // This may kill the node while it is loading its files.
             node.kill();
             node.restart();
         }
@@ -178,7 +180,7 @@ fn always_means_always_on_four_cores() {
     assert_eq!(crash(4, "always"), 0);
 }
 
-/// How much may be lost is a matter of time; what is left is a beginning of what was written.
+/// The amount lost depends on timing, but the surviving data must be a prefix of the writes.
 #[test]
 fn everysec_loses_the_end_and_nothing_else() {
     for shards in [1, 2, 4] {

@@ -1,4 +1,4 @@
-//! Data of every type go through files from one kind of server to the other, and are the same there.
+//! Passes data of every type between Basalt and Redis through their files, and checks that it is unchanged.
 
 use crate::common::conn::escape;
 use crate::common::{Kind, Node, seed};
@@ -6,10 +6,10 @@ use crate::support::{Load, Mix};
 use crate::wait_loaded;
 use std::collections::BTreeMap;
 
-/// Every key with its database, and what its value is.
+/// Maps each (database, key) to a description of its value.
 type Contents = BTreeMap<(usize, String), String>;
 
-/// All data. Keys that would expire before they can be compared are deleted first.
+/// Returns all data. Keys that would expire before they can be compared are deleted first.
 pub fn contents(node: &Node) -> Contents {
     const SOON_MS: i64 = 100_000;
     let (mut conn, mut all) = (node.conn(), Contents::new());
@@ -47,7 +47,7 @@ pub fn assert_same(now: &Contents, before: &Contents, what: &str) {
     }
 }
 
-/// Makes the node one of another kind, on the same files.
+/// Restarts the node as another kind of server, on the same files.
 pub fn become_another(node: &mut Node, kind: Kind) {
     let mut text: String = node
         .config_file()

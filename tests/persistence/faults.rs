@@ -1,4 +1,5 @@
-//! A disk that is full or gone, files that are damaged or somebody else's: clients and the operator hear of it, and nothing gets worse.
+//! Disk faults: a full or missing disk, and files that are damaged or belong to another node. Clients and the operator
+//! must be informed, and no further damage may occur.
 
 use crate::common::{Conn, Kind, Launch, Node, shard_of, wait_until};
 use crate::support::{wait_link_up, wait_synced};
@@ -7,7 +8,7 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// Files of the process may not grow beyond so many bytes; `None`: as they like.
+/// Limits the size of the node's files to `bytes`, or lifts the limit for `None`.
 fn limit_files(node: &Node, bytes: Option<u64>) {
     let limit = libc::rlimit { rlim_cur: bytes.unwrap_or(libc::RLIM_INFINITY), rlim_max: libc::RLIM_INFINITY };
     let pid = node.server().pid() as libc::pid_t;
@@ -33,18 +34,18 @@ fn a_full_disk_stops_writers_until_there_is_room() {
         limit_files(&node, Some(60_000));
         let (mut other, mut written) = (node.conn(), 0);
         wait_until("writes are refused", || {
-            // With 'always' nobody is told of these, nor are they given up.
+            // With `always`, these writes are neither acknowledged nor dropped.
             written += 1;
             other.send(&["SET", &format!("during:{written}"), &value]).unwrap();
             other.send(&["INCR", "count"]).unwrap();
             node.info().text("aof_last_write_status") == "err"
         });
         assert_refused(&mut conn, "SET a b", "MISCONF Errors writing to the AOF file");
-        assert_eq!(conn.cmd("GET before:7").text(), value, "reads go on");
+        assert_eq!(conn.cmd("GET before:7").text(), value, "reads are still served");
         assert!(node.log().contains("Error writing to the AOF file"), "{}", node.log());
         limit_files(&node, None);
         wait_until("writes are taken again", || !conn.cmd("SET after it").is_error());
-        // Cores hear of the disk one after the other.
+        // The shards learn of the disk error at different times.
         let (mut taken, mut counted) = (Vec::new(), 0);
         for i in 1..=written {
             taken.extend((!other.read().unwrap().is_error()).then_some(i));
@@ -121,7 +122,7 @@ fn a_second_node_keeps_its_hands_off() {
     }
 }
 
-/// The last increment of the append-only file.
+/// Returns the path of the last incremental AOF file.
 fn increment(node: &Node) -> PathBuf {
     let folder = node.file.parent().expect("a folder").join("appendonlydir");
     let names = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
@@ -151,7 +152,7 @@ fn a_torn_tail_is_cut_and_other_damage_stops_the_start() {
         assert_eq!(node.conn().cmd("GET a").text(), "1");
         assert!(node.log().contains(&format!("it is cut to {whole} bytes")), "{}", node.log());
         node.stop();
-        assert!(fs::read(&file).unwrap()[whole..].starts_with(b"#"), "it goes on there");
+        assert!(fs::read(&file).unwrap()[whole..].starts_with(b"#"), "it continues there");
     }
     let file = increment(&node);
     let whole = fs::read(&file).unwrap();
@@ -205,12 +206,12 @@ fn a_rewriting_that_fails_stops_nobody() {
     wait_until("it goes well", || node.info().text("aof_last_bgrewrite_status") == "ok");
 }
 
-/// The log is a file as well, so a limit has to be above its length.
+/// Simulates a full disk. The limit applies to the server log too, so it must exceed the log's length.
 fn fill_disk(node: &Node) {
     limit_files(node, Some(60_000));
 }
 
-/// Sends a write that the full disk does not take.
+/// Sends a write that does not fit on the full disk.
 fn write_too_much(node: &Node, conn: &mut Conn) {
     conn.send(&["SET", "unsaved", &"v".repeat(100_000)]).unwrap();
     wait_until("the disk has refused it", || node.info().text("aof_last_write_status") == "err");
@@ -238,7 +239,7 @@ fn a_read_over_several_cores_waits_only_for_writes_that_it_sees() {
     let mut writer = node.conn();
     fill_disk(&node);
     write_too_much(&node, &mut writer);
-    // A key may be taken for the unsaved one if it is on the same core.
+    // A key on the same shard may be mistaken for the unsaved one.
     let elsewhere = |key: &&str| shard_of(key.as_bytes(), 4) != shard_of(b"unsaved", 4);
     let mut words: Vec<&str> =
         std::iter::once("EXISTS").chain(["a", "b", "c", "d"].into_iter().filter(elsewhere)).collect();

@@ -1,4 +1,5 @@
-//! The files of persistence beside Redis's: what one has written the other goes on from, and the checkers say of a file what redis-check-rdb and redis-check-aof say.
+//! File compatibility with Redis: each server continues from the other's files, and Basalt's checkers agree with
+//! redis-check-rdb and redis-check-aof.
 
 use crate::common::server::{TempDir, basalt_binary};
 use crate::common::{Conn, Flavour, Launch, Rng, Server, info_number, seed, wait_until};
@@ -48,7 +49,7 @@ fn open(dir: &TempDir) -> AppendOnly<Disk> {
     files.expect("sound files").expect("an append-only file")
 }
 
-/// A redis-server that goes on from what is in the folder.
+/// Starts a redis-server from the files in the folder.
 fn redis_from(dir: &Arc<TempDir>) -> Server {
     fs::write(dir.path().join("redis.conf"), "appendonly yes\n").expect("the folder is there");
     Launch::redis().again(dir, &dir.path().join("redis.conf")).start()
@@ -132,7 +133,7 @@ fn redis_starts_from_files_that_were_begun_by_us() {
     drop(files);
     assert_values(&mut redis_from(&dir).conn(), &[("a", "1"), ("b", "2")]);
 
-    // In a node with data: the old files hold until the base is there.
+    // On a node with data, the old files stay valid until the new base is complete.
     let mut files = AppendOnly::begin(disk, "appendonlydir", "appendonly.aof", b"").unwrap();
     files.append(&[&command("SET b 3")]).unwrap();
     let mut new = SnapshotFile::at(files.new_base(), Syncs::AtTheEnd).unwrap();
@@ -157,7 +158,7 @@ fn the_single_file_of_redis_6_is_taken_over() {
     assert_values(&mut redis_from(&dir).conn(), &[("a", "1"), ("b", "2"), ("c", "3")]);
 }
 
-/// What a checker of ours says, and whether all is well.
+/// Runs one of Basalt's checkers. Returns whether the file is valid, and the output.
 fn ours(checker: Checker, args: &[&str], answer: &str) -> (bool, String) {
     let args: Vec<OsString> = args.iter().map(OsString::from).collect();
     let mut out = Vec::new();
@@ -165,11 +166,11 @@ fn ours(checker: Checker, args: &[&str], answer: &str) -> (bool, String) {
     (is_well, String::from_utf8_lossy(&out).into_owned())
 }
 
-/// The same of a program.
+/// Runs an external checker. Returns whether it succeeded, and its output.
 fn run(program: &Path, args: &[&str], answer: &str) -> (bool, String) {
     let mut command = Command::new(program);
     let mut child = command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it is installed");
-    // It may not ask at all.
+    // The checker may exit without prompting.
     let _ = child.stdin.take().expect("a pipe").write_all(answer.as_bytes());
     let output = child.wait_with_output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -246,7 +247,7 @@ fn all_files_of_a_manifest_are_checked_and_the_last_may_be_cut() {
     assert!(!is_well && said.contains("line 2: no 'seq'"), "{said}");
 }
 
-/// A file of Redis with values of every type, small and large.
+/// Returns an RDB file from Redis with small and large values of every type.
 fn dump(checksum: &str) -> Vec<u8> {
     let server = Server::redis(&["--rdbchecksum", checksum]);
     let mut conn = server.conn();
@@ -287,7 +288,7 @@ fn check_rdb_finds_what_redis_check_rdb_finds() {
     }
 }
 
-/// Without a checksum, so that the damage reaches what decodes the values.
+/// The file has no checksum, so that the damage reaches the value decoders.
 #[test]
 fn a_damaged_file_of_any_kind_is_checked_to_its_end() {
     let bytes = dump("no");

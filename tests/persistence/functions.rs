@@ -1,4 +1,4 @@
-//! Libraries of functions are part of the data: in files, and on replicas.
+//! Checks that function libraries are persisted and replicated with the data.
 
 use crate::common::{Kind, Node, wait_until};
 use crate::exchange::become_another;

@@ -19,7 +19,7 @@ fn a_running_snapshot_shows_its_progress_and_the_rewrite_that_waits() {
     let (percent, pending) = state();
     assert!(percent < 100.0 && pending == 1, "{percent} %, {pending} pending");
     conn.ok("CONFIG SET rdb-key-save-delay 0");
-    // Calls off the slow snapshot.
+    // Cancels the slow snapshot.
     conn.ok("FLUSHALL");
     wait_until("both are done", || node.info().number("aof_rewrite_in_progress") == 0 && state() == (0.0, 0));
 }

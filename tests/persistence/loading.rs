@@ -1,6 +1,6 @@
-//! A node starts from files that were made by hand: unusual ones, torn ones, and those with random damage.
+//! Starts nodes from constructed files: unusual ones, torn ones, and randomly damaged ones.
 //!
-//! `BASALT_FUZZ_FILES` (15) is how many damaged files of each kind are tried.
+//! `BASALT_FUZZ_FILES` (default 15) sets the number of damaged files of each kind.
 
 use crate::common::conn::encode;
 use crate::common::node::Info;
@@ -25,7 +25,7 @@ fn put_file(launch: &Launch, name: &str, bytes: &[u8]) {
     fs::write(launch.dir().join(name), bytes).unwrap();
 }
 
-/// Starts a node from one file. If it refuses, which has to leave the file as it is: its log.
+/// Starts a node from one file. If it refuses, checks that the file is unchanged and returns the log as the error.
 fn start(name: &str, bytes: &[u8]) -> Result<Server, String> {
     let appends = if name == INCREMENT { "yes" } else { "no" };
     let launch = Launch::basalt().args(&["--shards", "2", "--rdbchecksum", "no", "--appendonly", appends]);
@@ -161,7 +161,8 @@ fn expired_keys_are_counted() {
     assert!(server.conn().cmd("GET a").is_nil());
 }
 
-/// Valkey keeps its primary's snapshot as the base, and appends commands that are not the stream byte for byte.
+/// Valkey keeps its primary's snapshot as the base, but the commands that it appends are not an exact copy of the
+/// stream.
 #[test]
 fn foreign_commands_do_not_count_as_the_stream_of_their_base() {
     let primary = Node::start(Kind::Redis, &[]);

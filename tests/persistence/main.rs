@@ -1,9 +1,10 @@
-//! What a node writes to disk, and comes back with: after an orderly end, after being killed at any moment, with a disk that fails, and with the files of a Redis.
+//! Persistence tests: what a node writes and recovers after a clean shutdown, a kill at any moment or a disk failure,
+//! and from Redis's files.
 
 #[path = "../common/mod.rs"]
 mod common;
 #[path = "../differential/families/mod.rs"]
-#[allow(dead_code)] // the load uses a part
+#[allow(dead_code)] // only partly used
 mod families;
 #[path = "../differential/generator.rs"]
 #[allow(dead_code)]

@@ -1,4 +1,4 @@
-//! What the files hold when a command has answered, after a full synchronisation, and after a process was killed.
+//! Durability guarantees: what the files contain after a command's reply, a full sync, or a kill.
 
 use crate::common::{Conn, Kind, Node, wait_until};
 use crate::support::fake::{await_psync, take_snapshot};
@@ -9,7 +9,7 @@ use std::net::TcpListener;
 
 const SAVED: (&str, &str) = ("save", "10000 100000000");
 const PROTECTED: (&str, &str) = ("enable-protected-configs", "yes");
-/// A snapshot of one key does not end.
+/// Makes a snapshot of even one key take forever.
 const ENDLESS_SAVE: &str = "CONFIG SET rdb-key-save-delay 1000000000";
 
 fn crash(node: &mut Node) {
@@ -177,7 +177,7 @@ fn a_full_synchronisation_waits_for_a_shutdown_and_resumes_if_that_is_aborted() 
             conn.ok("SHUTDOWN ABORT");
             wait_link_up(&node);
         } else {
-            // Changing `dir` begins the final snapshot again, now without the delay.
+            // Changing `dir` restarts the final snapshot, this time without the delay.
             conn.ok("CONFIG SET rdb-key-save-delay 0");
             let dir = node.file.with_file_name("new");
             fs::create_dir(&dir).unwrap();

@@ -1,4 +1,5 @@
-//! A primary or a replica that ends, or is killed, and comes back from its files: those who are connected to it go on where they were.
+//! Restarts a primary or a replica from its files, after a shutdown or a kill. Replication must resume where it
+//! stopped.
 
 use crate::common::{Kind, Node, seed};
 use crate::support::{Load, Mix, wait_link_up, wait_synced};
@@ -8,7 +9,7 @@ use std::time::Duration;
 const MIX: Mix = Mix { pause: Duration::from_millis(1), ..Mix::KEEPING };
 
 const LOGGED: &[(&str, &str)] = &[("appendonly", "yes")];
-/// Saves at the end of the process, and not before.
+/// Saves only at shutdown.
 const SAVED: &[(&str, &str)] = &[("save", "10000 100000000")];
 
 fn write(port: u16, seed: u64, count: u64) {
@@ -29,7 +30,7 @@ fn orderly(directives: &[(&str, &str)]) {
     for replica in &replicas {
         replica.replicate(primary.port);
         wait_link_up(replica);
-        // Its role is in its file.
+        // Persist the replica's role in its configuration file.
         replica.conn().ok("CONFIG REWRITE");
     }
     write(primary.port, seed() + 1, 300);
@@ -39,7 +40,7 @@ fn orderly(directives: &[(&str, &str)]) {
     replicas.iter().for_each(wait_link_up);
     write(primary.port, seed() + 2, 300);
     wait_synced(&primary, &replicas.iter().collect::<Vec<_>>());
-    assert_eq!(full_syncs(&primary), 0, "replicas go on with the primary that came back\n{}", primary.log());
+    assert_eq!(full_syncs(&primary), 0, "replicas resume with the restarted primary\n{}", primary.log());
 
     let ours = &mut replicas[1];
     ours.stop();
@@ -47,7 +48,7 @@ fn orderly(directives: &[(&str, &str)]) {
     ours.restart();
     wait_loaded(ours);
     wait_synced(&primary, &[ours]);
-    assert_eq!(full_syncs(&primary), 0, "a replica that came back goes on\n{}", ours.log());
+    assert_eq!(full_syncs(&primary), 0, "a restarted replica resumes\n{}", ours.log());
 }
 
 #[test]
@@ -60,7 +61,7 @@ fn nor_does_one_from_a_snapshot() {
     orderly(SAVED);
 }
 
-/// `BASALT_CRASH_ROUNDS` (4) is how often each is killed.
+/// `BASALT_CRASH_ROUNDS` (default 4) sets how often each node is killed.
 #[test]
 fn after_a_crash_replicas_hold_what_the_primary_holds() {
     for policy in ["everysec", "always"] {

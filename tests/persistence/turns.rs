@@ -1,11 +1,12 @@
-//! Files are turned on and off, moved, and asked for while others are written, and the node ends meanwhile.
+//! Overlapping persistence operations: enabling, disabling, moving and requesting files while others are being written,
+//! and shutting down meanwhile.
 
 use crate::common::{Conn, Kind, Node, seed, wait_until};
 use crate::exchange::{assert_same, contents};
 use crate::support::{Load, Mix, wait_link_up, wait_synced};
 use crate::wait_loaded;
 
-/// So slow that whatever follows comes in the middle.
+/// Slows snapshots enough that the following commands arrive in the middle of one.
 const SLOW_SAVE: &str = "CONFIG SET rdb-key-save-delay 2000";
 const SAVED: (&str, &str) = ("save", "10000 100000000");
 
@@ -281,7 +282,7 @@ fn a_second_shutdown_waits_like_the_first_unless_it_says_now() {
     assert_eq!(conn.cmd("WAIT 1 0").int(), 1);
     replica.pause();
     conn.ok("SET a 2");
-    // All at once, so that some arrive before the barrier of the one before has stopped the writers.
+    // Send all at once, so that some arrive before the previous shutdown's barrier has stopped the writers.
     let mut clients: Vec<Conn> = (0..21).map(|_| primary.conn()).collect();
     for (i, client) in clients.iter_mut().enumerate() {
         client.send(&["SHUTDOWN", "ABORT"][..1 + i % 2]).unwrap();

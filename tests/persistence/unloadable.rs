@@ -1,4 +1,4 @@
-//! Files that do not load whole: the node names the cause, skips no write, and destroys nothing.
+//! Files that cannot be loaded completely: the node reports the cause, skips no write, and destroys nothing.
 
 use crate::common::conn::encode;
 use crate::common::node::Info;
@@ -223,7 +223,7 @@ fn a_snapshot_that_is_newer_than_the_append_only_file_is_reported_and_kept() {
     const KEPT: &str = "dump.rdb.not-loaded";
     let mut node = Node::start(Kind::Basalt(1), &[("appendonly", "yes"), ("save", "10000 100000000")]);
     let dir = node.file.parent().unwrap().to_owned();
-    // Stands for the time that passes before the next save.
+    // Simulates the time that passes before the next save.
     let age_log = || {
         for entry in fs::read_dir(dir.join("appendonlydir")).unwrap() {
             let earlier = SystemTime::now() - Duration::from_secs(60);

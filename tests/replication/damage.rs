@@ -1,5 +1,5 @@
-//! A replica and primaries that send what no primary should: damaged snapshots, headers that make no sense, a stream that breaks off at
-//! every byte or is none. The replica hangs up, tries again, stays whole, and takes the good one that comes in the end.
+//! A replica with a faulty primary: damaged snapshots, invalid headers, and a stream that is truncated at every byte or
+//! malformed. The replica must disconnect, retry, keep its data intact, and accept the valid sync that follows.
 
 use crate::common::conn::encode;
 use crate::common::{Kind, Node, Rng, seed, wait_until};
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 const OFFSET: i64 = 1000;
 
-/// A node with strings of every encoding, in two databases, some with a time.
+/// Starts a node with strings of every encoding in two databases, some with an expiry.
 fn source() -> Node {
     let source = Node::start(Kind::Redis, &[]);
     let mut conn = source.conn();
@@ -24,13 +24,13 @@ fn source() -> Node {
     source
 }
 
-/// What is wrong with an answer, and the answer.
+/// A description of the fault, and the faulty answer.
 type Case = (String, Vec<u8>);
 
 fn damaged_snapshots(good: &[u8], form: SnapshotFraming, random: &mut Rng) -> Vec<Case> {
     let mut cases = Vec::new();
     let mut case = |what: String, snapshot: &[u8]| cases.push((what, full_resync(OFFSET, form, snapshot, b"")));
-    // Each byte of the beginning and the end, some between.
+    // Corrupt each byte near the start and the end, and some in between.
     let edges = (0..60).chain(good.len() - 30..good.len());
     let between: Vec<usize> = (0..60).map(|_| random.below(good.len())).collect();
     for at in edges.chain(between) {
@@ -71,14 +71,14 @@ fn odd_headers(good: &[u8]) -> Vec<Case> {
         .into_iter()
         .map(|text| (crate::common::conn::escape(&text.as_bytes()[..text.len().min(60)]), text.into()))
         .collect();
-    // All there, but no end of it.
+    // A complete snapshot with a truncated end mark.
     let mut unending = full_resync(OFFSET, SnapshotFraming::EofMark, good, b"");
     unending.truncate(unending.len() - 1);
     cases.push(("no whole mark at the end".to_owned(), unending));
     cases
 }
 
-/// One replica, and every case in turn; at last the good snapshot.
+/// Sends every faulty answer to one replica in turn, and finally the valid snapshot.
 fn takes_none_but_the_good(&(load, form): &(&str, SnapshotFraming), seed: u64) {
     let source = source();
     let good = take_snapshot(source.port).expect("a snapshot of a redis-server");
@@ -94,7 +94,7 @@ fn takes_none_but_the_good(&(load, form): &(&str, SnapshotFraming), seed: u64) {
     }
     let answer = Arc::new(Mutex::new(Vec::new()));
     let given = Arc::clone(&answer);
-    // Hanging up is left to the replica, unless it waits for what will never come.
+    // Hang up after sending, in case the replica waits for bytes that never come.
     let fake = FakePrimary::start(move |_, _| {
         let bytes = given.lock().expect("no panic").clone();
         Answer { bytes, hang_up: true }
@@ -119,7 +119,7 @@ fn takes_none_but_the_good(&(load, form): &(&str, SnapshotFraming), seed: u64) {
             assert_eq!(conn.cmd("DBSIZE").int(), 1, "{what}: and nothing else");
         }
     }
-    // Behind that: it may be loading the last one once more.
+    // Stop replicating, because the replica may be loading the last answer again.
     conn.ok("REPLICAOF NO ONE");
     replica.assert_healthy();
     *answer.lock().expect("no panic") = b"-ERR none\r\n".to_vec();
@@ -144,7 +144,7 @@ fn damaged_snapshots_are_refused() {
     at_once(cases, |case| takes_none_but_the_good(case, seed));
 }
 
-/// A stream with everything that counts as one, and where each of its commands ends outside of a block.
+/// Returns a stream with every kind of element, and the offsets at which a command ends outside a block.
 fn stream() -> (Vec<u8>, Vec<usize>) {
     let large = "x".repeat(300);
     let pieces: Vec<Vec<Vec<u8>>> = vec![
@@ -178,13 +178,13 @@ fn stream() -> (Vec<u8>, Vec<usize>) {
 struct Progress {
     /// Bytes of the stream sent so far.
     sent: usize,
-    /// Where the replica last went on from.
+    /// The offset from which the replica last resumed.
     from: usize,
     wrong: Vec<String>,
 }
 
-/// The link ends after every single byte of the stream, a third of them in each case; the replica asks for what comes behind the last whole command that it has
-/// applied, and applies each exactly once.
+/// Cuts the link after every byte of the stream, with each case covering a third of the positions. The replica must
+/// resume after the last complete command that it applied, and apply each command exactly once.
 fn broken_at_every_byte(&(kind, first): &(Kind, usize)) {
     const STEP: usize = 3;
     let empty = take_snapshot(Node::start(Kind::Redis, &[]).port).expect("a snapshot of a redis-server");
@@ -246,11 +246,11 @@ fn a_stream_that_breaks_at_every_byte() {
     at_once(vec![(Kind::Basalt(1), 1), (Kind::Basalt(2), 2), (Kind::Basalt(4), 3)], broken_at_every_byte);
 }
 
-/// Bytes that are no commands end the link, and not the node.
+/// A malformed stream closes the link without crashing the node.
 #[test]
 fn a_stream_of_nonsense() {
     let empty = take_snapshot(Node::start(Kind::Redis, &[]).port).expect("a snapshot of a redis-server");
-    // Each round marks its data, for a replica shows those of the round before until it has loaded.
+    // Each round marks its data, because the replica shows the previous round's data until it has loaded.
     let fine = |round: &str| {
         let commands = [encode(&["SET", "number", "abc"]), encode(&["SET", "after", round])];
         commands.concat()
@@ -271,7 +271,7 @@ fn a_stream_of_nonsense() {
         let round = round.to_string();
         let stream = [fine(&round).as_slice(), bad].concat();
         let mut answers = vec![full_resync(OFFSET, SnapshotFraming::Length, &empty, &stream)];
-        // Once only: a replica that comes again would begin anew, with nothing.
+        // Answer only once, because a second full sync would empty the replica again.
         let fake = FakePrimary::start(move |_, _| match answers.pop() {
             Some(bytes) => Answer { bytes, hang_up: false },
             None => Answer { bytes: b"-NOMASTERLINK not again\r\n".to_vec(), hang_up: true },
@@ -281,7 +281,7 @@ fn a_stream_of_nonsense() {
         if bad[0] == b'*' {
             wait_until(&format!("the link ends: {shown}"), || fake.ended() > 0);
         }
-        wait_until("what came before was applied", || replica.conn().cmd("GET after").text_or_nil() == round);
+        wait_until("earlier commands were applied", || replica.conn().cmd("GET after").text_or_nil() == round);
         replica.promote();
         replica.assert_healthy();
         assert_eq!(replica.conn().cmd("GET number").text(), "abc");

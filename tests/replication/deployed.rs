@@ -1,4 +1,4 @@
-//! The group whose files are in `deploy/sentinel`, started by its script.
+//! Tests the example group in `deploy/sentinel`, started by its script.
 
 use crate::common::node::Info;
 use crate::common::sentinels::{BOUND, NEVER_DOWN_MS};
@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Ends what the script has started.
+/// Kills the processes that the script started, on drop.
 struct Running(TempDir);
 
 impl Running {
@@ -23,7 +23,7 @@ impl Running {
             // SAFETY: kill only takes numbers.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
-        // It may not be there, if the group has not come up.
+        // The file may be missing if the group did not start.
         let _ = fs::remove_file(&file);
     }
 }
@@ -36,7 +36,7 @@ impl Drop for Running {
     }
 }
 
-/// Sentinels end all connections of a node when they give it a role.
+/// Fetches a node's INFO. This can fail, because Sentinels disconnect a node's clients when they change its role.
 fn node_info(port: u16) -> std::io::Result<Info> {
     let mut conn = Conn::try_open(&format!("127.0.0.1:{port}"))?;
     conn.send(&["AUTH", "PASSWORD-OF-THE-NODES"])?;
@@ -56,13 +56,13 @@ fn one_command_starts_a_group_that_fails_over() {
     let output = start.output().expect("start.sh runs");
     assert!(output.status.success(), "{output:?}");
 
-    // Any of them may come to lead.
+    // Any of the Sentinels may become the leader.
     let [mut sentinel, ..] = [3, 4, 5].map(|number| {
         let mut sentinel = Conn::open(port + number);
         sentinel.ok("AUTH PASSWORD-OF-THE-SENTINELS");
-        // Refused connections alone are to tell: on a busy machine a node that lives can be silent.
+        // Detect failure only by refused connections, because a live node can be silent on a busy machine.
         sentinel.ok(&format!("SENTINEL SET group down-after-milliseconds {NEVER_DOWN_MS}"));
-        wait_up_to(BOUND, "the Sentinel knows everybody", || {
+        wait_up_to(BOUND, "the Sentinel knows all instances", || {
             let primary = sentinel.cmd("SENTINEL PRIMARY group");
             ["num-slaves", "num-other-sentinels"].iter().all(|name| primary.get(name).expect("a field").text() == "2")
         });

@@ -1,8 +1,8 @@
-//! Random commands on a primary for a while, with a redis-server and Basalts as replicas at once: all of them hold the same at every
-//! pause, keys, values and times.
+//! Runs random commands on a primary with both Redis and Basalt replicas. At every pause all nodes must have the same
+//! keys, values and expiry times.
 //!
-//! `BASALT_REPLICATION_SECONDS` (3) is how long each seed runs, `BASALT_REPLICATION_SEEDS` (1) how many follow on the first, which
-//! `BASALT_TEST_SEED` gives.
+//! `BASALT_REPLICATION_SECONDS` (default 3) sets the duration per seed, and `BASALT_REPLICATION_SEEDS` (default 1) the
+//! number of consecutive seeds. `BASALT_TEST_SEED` sets the first.
 
 use crate::common::{Kind, Node, seed};
 use crate::support::{Load, Mix, wait_link_up, wait_synced};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// How many connections write at once.
 const WRITERS: u64 = 3;
-/// Times a run stops to compare.
+/// Number of times that a run stops to compare the nodes.
 const PAUSES: u32 = 3;
 
 fn number(variable: &str, default: u64) -> u64 {
@@ -20,9 +20,9 @@ fn number(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// Stands for a limit of memory this much above what an empty node takes.
+/// A placeholder `maxmemory` value, replaced by an empty node's usage plus `ROOM_BYTES`.
 const ROOM_ABOVE_EMPTY: &str = "0";
-/// Beside keys it takes what fills with time: the backlog, and the latency histograms of all commands on each core.
+/// Room for the keys and for what grows over time: the backlog, and each shard's latency histograms.
 const ROOM_BYTES: i64 = 10 << 20;
 
 /// One replica joins before the load, the others in the middle of it.
@@ -85,7 +85,7 @@ fn of_a_redis_server() {
     random_commands(Kind::Redis, &[]);
 }
 
-/// What the primary evicts goes on its replicas too.
+/// Evictions on the primary are replicated.
 #[test]
 fn of_a_primary_that_evicts() {
     let evicting = [("maxmemory-policy", "allkeys-random"), ("maxmemory", ROOM_ABOVE_EMPTY)];

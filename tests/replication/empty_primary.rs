@@ -29,7 +29,7 @@ fn watch(node: &Node) -> Conn {
     conn
 }
 
-/// Waits for the end of a load first.
+/// Returns DBSIZE, after waiting for any load to finish.
 fn keys(node: &Node) -> i64 {
     let mut count = None;
     wait_until("the node serves", || {
@@ -63,7 +63,7 @@ fn a_watched_replica_keeps_its_data_until_it_is_told_to_copy() {
     at_once(cases, |&(kind, load, writes)| {
         let (mut primary, replica) = group(kind, &[("repl-diskless-load", load)]);
         let (_sentinel, before) = (watch(&replica), replica.info());
-        // An order that changes nothing does not cover a later restart.
+        // A REPLICAOF that changes nothing does not authorise copying after a later restart.
         let replicaof = format!("REPLICAOF 127.0.0.1 {}", primary.port);
         replica.conn().ok(&replicaof);
         restart_empty(&mut primary, &replica, writes);
@@ -84,7 +84,7 @@ fn a_watched_replica_keeps_its_data_until_it_is_told_to_copy() {
     });
 }
 
-/// The other replica is Redis's. It copies the empty primary, and must not be promoted.
+/// The other replica is a redis-server. It copies the empty primary, and must not be promoted.
 #[test]
 fn sentinels_replace_the_empty_primary() {
     let (mut primary, replica) = group(Redis, &[]);

@@ -1,15 +1,15 @@
-//! A primary is gone or hands over: one of its replicas takes its place, the others follow it with a partial resync, for they share a
-//! history, and all hold the same.
+//! Failover tests: after a primary dies or hands over, one replica takes its place. The others share its history, so
+//! they follow it with a partial resync, and all end up with the same data.
 
 use crate::common::{Conn, Kind, Link, Node, seed, wait_until};
 use crate::support::{Load, Mix, at_once, wait_link_up, wait_synced};
 
 const DIRECTIVES: &[(&str, &str)] = &[("repl-backlog-size", "32mb")];
-/// The same, with a stream that stands still when nobody writes.
+/// Directives with which the stream is idle when there are no writes.
 const QUIET: &[(&str, &str)] =
     &[("repl-backlog-size", "32mb"), ("repl-ping-replica-period", "3600"), ("repl-timeout", "60")];
 
-/// A primary and its replicas, all of them up.
+/// Starts a primary and its replicas, and waits until all links are up.
 fn group(kinds: &[Kind]) -> Vec<Node> {
     group_with(kinds, DIRECTIVES)
 }
@@ -20,14 +20,14 @@ fn group_with(kinds: &[Kind], directives: &[(&str, &str)]) -> Vec<Node> {
         replica.replicate(nodes[0].port);
         wait_link_up(replica);
     }
-    // A backlog begins where its node joined: all are to be beyond where the last one did.
+    // A node's backlog starts where it joined, so move all nodes past the last one's starting offset.
     let mut conn = nodes[0].conn();
     conn.ok("SET all-have-joined 1");
     assert_eq!(conn.cmd(&format!("WAIT {} 60000", nodes.len() - 1)).int(), nodes.len() as i64 - 1);
     nodes
 }
 
-/// The replica that has most of the stream, as whoever promotes one would pick it.
+/// Returns the replica with the highest offset, as a failover would choose it.
 fn furthest(replicas: &[Node]) -> usize {
     let offsets: Vec<i64> = replicas.iter().map(|node| node.info().offset()).collect();
     (0..replicas.len()).max_by_key(|&i| offsets[i]).expect("some replicas")
@@ -52,9 +52,9 @@ fn killed(kinds: &[Kind], seed: u64) {
     nodes.iter().for_each(wait_link_up);
     load.wait_for(1000);
     let info = new.info();
-    assert_eq!(info.number("sync_partial_ok"), nodes.len() as i64, "siblings go on from where they were");
+    assert_eq!(info.number("sync_partial_ok"), nodes.len() as i64, "the other replicas resync partially");
     assert_eq!(info.number("sync_full"), 0);
-    // The old primary comes back with nothing of the history and takes all.
+    // The old primary returns without its history and needs a full sync.
     old.restart();
     old.replicate(new.port);
     wait_link_up(&old);
@@ -79,7 +79,7 @@ fn a_killed_primary() {
     at_once(GROUPS.to_vec(), |kinds| killed(kinds, seed));
 }
 
-/// Lets a primary write nothing more, its own removals of expired keys included, and waits until its replicas have all of its history.
+/// Pauses all writes on a primary, including expiry, and waits until its replicas have caught up.
 fn stand_still(primary: &Node, replicas: &[&Node]) {
     wait_synced(primary, replicas);
     primary.conn().ok("CLIENT PAUSE 600000 WRITE");
@@ -87,7 +87,7 @@ fn stand_still(primary: &Node, replicas: &[&Node]) {
     wait_until("the replicas have everything", || replicas.iter().all(|replica| replica.info().offset() == offset));
 }
 
-/// Ends that.
+/// Lifts the pause that `pause_and_drain` set.
 fn go_on(node: &Node) {
     node.conn().ok("CLIENT UNPAUSE");
 }
@@ -121,8 +121,8 @@ fn roles_that_are_switched_by_hand() {
     at_once(GROUPS.to_vec(), |kinds| switched(kinds, seed));
 }
 
-/// The middle one of a chain is promoted: what is behind it stays connected or comes back with a partial resync, and what was before
-/// it can come behind it.
+/// Promotes the middle node of a chain. Its downstream nodes stay connected or resync partially, and its former
+/// upstream node can attach downstream.
 fn turned_chain(kinds: &[Kind], seed: u64) {
     let nodes: Vec<Node> = kinds.iter().map(|&kind| Node::start(kind, QUIET)).collect();
     for pair in nodes.windows(2) {
@@ -138,7 +138,7 @@ fn turned_chain(kinds: &[Kind], seed: u64) {
     let load = Load::start(nodes[1].port, seed + 1, Mix::ALL);
     load.wait_for(1000);
     wait_link_up(&nodes[2]);
-    // The first has written nothing that the second has not: it follows.
+    // The first node has no writes that the second lacks, so it can follow.
     nodes[0].replicate(nodes[2].port);
     go_on(&nodes[0]);
     wait_link_up(&nodes[0]);
@@ -160,7 +160,7 @@ fn a_chain_turned_around() {
     at_once(chains, |kinds| turned_chain(kinds, seed));
 }
 
-/// What the old primary wrote and nobody got must go when it comes back as a replica.
+/// The old primary's unreplicated writes must be discarded when it returns as a replica.
 fn diverged(kinds: &[Kind], seed: u64) {
     let nodes = group(kinds);
     let link = Link::to(nodes[0].port);
@@ -190,10 +190,11 @@ fn a_primary_with_writes_that_nobody_got() {
     at_once(GROUPS.map(|kinds| &kinds[..2]).to_vec(), |kinds| diverged(kinds, seed));
 }
 
-/// FAILOVER: the primary waits until a replica has all, and they change places; no write that was acknowledged is lost.
+/// With FAILOVER, the primary waits until a replica has caught up and then swaps roles with it. No acknowledged write
+/// is lost.
 fn failover(kinds: &[Kind], command: &str, seed: u64) {
     let nodes = group(kinds);
-    // It reaches the old primary also when that is a replica.
+    // The load keeps reaching the old primary after it has become a replica.
     let load = Load::start(nodes[0].port, seed, Mix { counts: false, ..Mix::KEEPING });
     load.wait_for(1000);
     let mut conn = nodes[0].conn();
@@ -201,7 +202,7 @@ fn failover(kinds: &[Kind], command: &str, seed: u64) {
     let command = command.replace("PORT", &nodes[1].port.to_string());
     assert_eq!(conn.cmd(&command).text(), "OK");
     wait_until("the old primary is a replica", || nodes[0].info().is_replica());
-    // It becomes one before it asks another to take over.
+    // The primary becomes a replica before it asks the target to take over.
     wait_until("a replica has taken over", || nodes[1..].iter().any(|node| !node.info().is_replica()));
     let new = nodes[1..].iter().position(|node| !node.info().is_replica());
     let new = &nodes[1 + new.expect("a replica that became primary")];
@@ -230,7 +231,8 @@ fn failover_of_a_primary_that_lives() {
     at_once(cases, |(kinds, command)| failover(kinds, command, seed));
 }
 
-/// A replica that cannot keep up: FAILOVER waits, is refused meanwhile, and can be aborted; with FORCE it does not wait for ever.
+/// With a stalled replica, FAILOVER waits, refuses a second FAILOVER, and can be aborted. With FORCE it proceeds after
+/// its timeout.
 fn failover_that_waits(kinds: &[Kind]) {
     let directives = [("repl-timeout", "60")];
     let nodes: Vec<Node> = kinds.iter().map(|&kind| Node::start(kind, &directives)).collect();
@@ -254,21 +256,21 @@ fn failover_that_waits(kinds: &[Kind]) {
     conn.ok("FAILOVER");
     assert_eq!(nodes[0].info().text("master_failover_state"), "waiting-for-sync");
     assert_eq!(refused(&mut conn, "FAILOVER"), "ERR FAILOVER already in progress.");
-    // Writes wait as long as it goes on.
+    // Writes are blocked during the failover.
     let mut writer = nodes[0].conn();
     writer.send(&["SET", "b", "1"]).expect("sending");
     conn.ok("FAILOVER ABORT");
     assert_eq!(writer.read().expect("the write is answered").text(), "OK");
     assert_eq!(nodes[0].info().text("master_failover_state"), "no-failover");
-    // Without FORCE the end of the time ends the failover.
+    // Without FORCE, the timeout aborts the failover.
     conn.ok("SET a 2");
     conn.ok("FAILOVER TIMEOUT 50");
     wait_until("it has given up", || nodes[0].info().text("master_failover_state") == "no-failover");
     assert!(!nodes[0].info().is_replica());
     assert_eq!(conn.cmd("SET c 1").text(), "OK");
-    // With FORCE the replica takes over whatever it has.
+    // With FORCE, the replica takes over with whatever data it has.
     conn.ok(&format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 50 FORCE", nodes[1].port));
-    wait_until("the old primary goes on alone", || {
+    wait_until("the old primary stops waiting", || {
         nodes[0].info().text("master_failover_state") == "failover-in-progress"
     });
     nodes[1].resume();
@@ -282,7 +284,7 @@ fn failover_that_is_held_up() {
     at_once(GROUPS.map(|kinds| &kinds[..2]).to_vec(), |kinds| failover_that_waits(kinds));
 }
 
-/// Called off while the replica is asked to take over: who has waited with a write finds a primary, as before.
+/// If FAILOVER is aborted while the replica is being asked to take over, blocked writes still run on the old primary.
 #[test]
 fn failover_that_is_called_off_late() {
     for kind in [Kind::Basalt(2), Kind::Redis] {

@@ -1,5 +1,5 @@
-//! What a replica makes of the stream of its primary: it takes in order what was sent in order, whatever the primary has accepted, however large; and it
-//! does not go on behind a command that it cannot or must not follow.
+//! How a replica applies its primary's stream: in order, including anything that the primary accepted, however large.
+//! It stops at a command that it cannot or must not apply.
 
 use crate::common::conn::{encode, encode_into};
 use crate::common::{Conn, Kind, Node, Reply, shard_of, wait_until};
@@ -8,10 +8,10 @@ use crate::support::{at_once, wait_link_up, wait_synced};
 use std::net::TcpListener;
 use std::time::Duration;
 
-/// Limits that are for clients, and lower than what the primary accepts.
+/// Client limits that are lower than what the primary accepts.
 const LOW_LIMITS: &[(&str, &str)] = &[("client-query-buffer-limit", "1mb"), ("proto-max-bulk-len", "1mb")];
 
-/// The first key of this name with a number that a core of two has.
+/// Returns the first numbered key with this name that `shard` owns on a node with two shards.
 fn key_of(shard: usize, name: &str) -> String {
     let mut names = (0..).map(|i| format!("{name}:{i}"));
     names.find(|key| shard_of(key.as_bytes(), 2) == shard).expect("some key is there")
@@ -27,7 +27,8 @@ fn send_block(conn: &mut Conn, commands: &[Vec<&[u8]>]) {
     assert!(all.iter().all(|reply| !reply.is_error()), "{all:?}");
 }
 
-/// What a primary has accepted its replica takes: values, blocks, what commands make of values, and snapshots of all that.
+/// A replica accepts everything that its primary accepted: large values, blocks, values built by commands, and
+/// snapshots of them.
 #[test]
 fn limits_for_clients_are_not_for_the_primary() {
     let kinds = vec![(Kind::Redis, Kind::Basalt(2)), (Kind::Basalt(2), Kind::Basalt(2))];
@@ -57,7 +58,8 @@ fn limits_for_clients_are_not_for_the_primary() {
     });
 }
 
-/// Commands that wait on their core let nothing pass that came behind them. A core that cannot tell another one of its keyspace events lets all wait.
+/// Commands that wait on their shard are not overtaken by later ones. They wait here because the shard cannot send its
+/// keyspace events to another shard.
 #[test]
 fn blocks_do_not_overtake_commands() {
     let primary = Node::start(Kind::Basalt(2), &[]);
@@ -71,7 +73,7 @@ fn blocks_do_not_overtake_commands() {
     ];
     let replica = Node::start_on(port, Kind::Basalt(2), &directives);
     if !replica.is_basalt() {
-        println!("skipped: a redis-server has one core");
+        println!("skipped: a redis-server has no shards");
         return;
     }
     replica.replicate(primary.port);
@@ -80,7 +82,7 @@ fn blocks_do_not_overtake_commands() {
     subscriber.cmd("PSUBSCRIBE __key*");
     let mut sleeper = Conn::open(base + 1);
     sleeper.send(&["DEBUG", "SLEEP", "2"]).expect("sending");
-    // Until the way to the core that sleeps is full, which is when this client has to wait. It has room for some thousand messages.
+    // Write until the queue to the sleeping shard is full, which blocks this client. It holds a few thousand messages.
     let (mut writer, local) = (Conn::open(base), key_of(0, "local"));
     writer.set_timeout(Duration::from_millis(100));
     let is_answered = |_: &i32| writer.send(&["SET", &local, "1"]).is_ok() && writer.read().is_ok();
@@ -104,7 +106,8 @@ fn blocks_do_not_overtake_commands() {
     assert_eq!(replica.conn().cmd(&read), client.cmd(&read));
 }
 
-/// Behind a command that no replica can follow nothing is executed: the link ends, the node says why, and it can be promoted.
+/// Nothing is executed after a command that a replica cannot apply. The link closes, the node logs the reason, and it
+/// can still be promoted.
 #[test]
 fn a_stream_ends_where_it_cannot_be_followed() {
     let empty = take_snapshot(Node::start(Kind::Redis, &[]).port).expect("a snapshot of a redis-server");
@@ -122,10 +125,10 @@ fn a_stream_ends_where_it_cannot_be_followed() {
     ];
     let replica = Node::start(Kind::Basalt(2), &[]);
     if !replica.is_basalt() {
-        println!("skipped: a redis-server goes on");
+        println!("skipped: a redis-server continues the stream");
         return;
     }
-    // Not even a writable replica passes over an option that it does not know.
+    // Even a writable replica does not skip an unknown option.
     let options =
         [("SET text x IFNEWER 1", "'set'"), ("XADD s IDMP p i 1-1 f v", "'xadd'"), ("BITOP NAND a b c", "'bitop'")];
     let cases = cases.into_iter().map(|case| ("yes", case)).chain(options.map(|case| ("no", case)));
@@ -144,12 +147,12 @@ fn a_stream_ends_where_it_cannot_be_followed() {
         assert!(replica.log().contains(&format!("command {name}")), "{line}: the log names it");
         replica.promote();
         let mut conn = replica.conn();
-        assert_eq!(conn.cmd("GET text").text_or_nil(), "abc", "{line}: what came before is applied");
+        assert_eq!(conn.cmd("GET text").text_or_nil(), "abc", "{line}: earlier commands are applied");
         conn.ok("SET text def");
     }
 }
 
-/// What a client has written to the primary, and the primary has sent, it finds on the replica.
+/// A read on a replica sees the writes that the primary has already sent.
 #[test]
 fn a_read_waits_for_the_writes_that_came_before_it() {
     const TRIES: usize = 300;
@@ -170,8 +173,8 @@ fn a_read_waits_for_the_writes_that_came_before_it() {
             let found = reader.cmd(&format!("GET {key}"));
             late += usize::from(found != Reply::Bulk(value.into_bytes()));
         }
-        // Only a core that is busy with other reads does not wait.
-        assert!(late < TRIES / 20, "{late} of {TRIES} reads did not see what had come before them");
+        // Only a shard that is busy with other reads does not wait.
+        assert!(late < TRIES / 20, "{late} of {TRIES} reads missed an earlier write");
     });
 }
 

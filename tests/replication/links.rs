@@ -1,8 +1,8 @@
-//! What happens to links: cut, stalled, one end stopped, under a random write load; aborted at many bytes while a snapshot is on its
-//! way; too slow for the buffer that the primary keeps for it.
+//! Replication link faults under a random write load: links that are cut or stalled, a paused end, syncs aborted at
+//! many byte positions, and replicas that overflow their output buffer.
 //!
-//! After each the replica goes on where it was when the backlog reaches, starts over when not, holds the same as its primary in the end,
-//! and was never seen to go back.
+//! After each fault the replica must resume with a partial resync if the backlog allows, and with a full one otherwise.
+//! It must end up with its primary's data, and its offset must never be seen to decrease.
 
 use crate::common::link::{Direction, Ending};
 use crate::common::node::Info;
@@ -20,7 +20,7 @@ const PAIRS: [(Kind, Kind); 4] = [
     (Kind::Basalt(2), Kind::Redis),
 ];
 
-/// Polls a replica: while its link is up, its offset only grows.
+/// Polls a replica and checks that its offset never decreases while its link is up.
 struct Watch {
     stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<Result<i64, String>>>,
@@ -33,7 +33,7 @@ impl Watch {
         let thread = std::thread::spawn(move || {
             let mut last = -1;
             while !stop.load(Ordering::SeqCst) {
-                // A replica that is stopped, or loading, tells nothing; the next one does.
+                // Skip a poll if the replica is paused or loading.
                 if let Ok(info) = Info::of(port)
                     && info.link_up()
                 {
@@ -60,18 +60,18 @@ impl Watch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Cut(Ending),
-    /// Nothing gets through, until both ends have given up.
+    /// No data passes until both ends have timed out.
     Stall,
-    /// SIGSTOP until the replica has given up.
+    /// SIGSTOP the primary until the replica has timed out.
     PausePrimary,
-    /// SIGSTOP until the primary has given up.
+    /// SIGSTOP the replica until the primary has timed out.
     PauseReplica,
 }
 
 const FAULTS: [Fault; 5] =
     [Fault::Cut(Ending::Orderly), Fault::Cut(Ending::Reset), Fault::Stall, Fault::PausePrimary, Fault::PauseReplica];
 
-/// Whether what the primary keeps reaches back to where the link broke.
+/// Whether the backlog reaches back to where the link broke.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Backlog {
     Reaches,
@@ -86,15 +86,15 @@ struct Faulty<'a> {
 }
 
 impl Faulty<'_> {
-    /// Lets a fault come and go, with `bytes` of the stream written while the replica misses them.
+    /// Injects a fault and repairs it. The replica misses `bytes` of the stream in between.
     fn suffer(&self, fault: Fault, bytes: i64) {
         let replica_notices = || wait_until("the replica sees it", || !self.replica.info().link_up());
         let primary_notices =
             || wait_until("the primary sees it", || self.primary.info().number("connected_slaves") == 0);
-        // From when the primary has given up: what it sent before may wait in a socket.
+        // Count from when the primary has dropped the link, because earlier data may still be in a socket buffer.
         let written = || {
             let before = self.primary.info().offset();
-            wait_until("the stream goes on without the replica", || self.primary.info().offset() > before + bytes);
+            wait_until("the stream advances without the replica", || self.primary.info().offset() > before + bytes);
         };
         match fault {
             Fault::Cut(ending) => {
@@ -115,7 +115,7 @@ impl Faulty<'_> {
             Fault::PausePrimary => {
                 self.primary.pause();
                 replica_notices();
-                // What it misses is only what comes between waking up and the next PSYNC.
+                // The replica misses only the writes between the resume and its next PSYNC.
                 self.primary.resume();
             }
             Fault::PauseReplica => {
@@ -181,7 +181,8 @@ fn a_broken_link_that_was_away_for_too_long() {
     }
 }
 
-/// Where a sync is to be cut: each byte of the handshake and of the beginning and the end of the snapshot, some between.
+/// Returns the byte positions at which to cut a sync: all of the handshake and both ends of the snapshot, and some in
+/// between.
 fn positions(total: u64, random: &mut Rng, every_byte: bool) -> Vec<u64> {
     const EDGE: u64 = 100;
     let mut all: Vec<u64> = if every_byte {
@@ -195,7 +196,7 @@ fn positions(total: u64, random: &mut Rng, every_byte: bool) -> Vec<u64> {
     all
 }
 
-/// REPLICAOF, again while it is refused because data are being loaded.
+/// Sends REPLICAOF, and retries while the node is loading.
 #[track_caller]
 fn replicaof(conn: &mut Conn, place: &str) {
     wait_until(&format!("REPLICAOF {place} is taken"), || {
@@ -205,7 +206,7 @@ fn replicaof(conn: &mut Conn, place: &str) {
     });
 }
 
-/// A replica whose sync breaks off again and again has what it had, and gets all in the end.
+/// A replica keeps its old data through repeatedly aborted syncs, and completes a sync in the end.
 fn aborted_syncs(&(primary, replica, load, direction): &(Kind, Kind, &str, Direction), seed: u64) {
     let directives = [("repl-diskless-load", load), ("repl-timeout", "10")];
     let (primary, replica) = (Node::start(primary, &directives), Node::start(replica, &directives));
@@ -220,7 +221,7 @@ fn aborted_syncs(&(primary, replica, load, direction): &(Kind, Kind, &str, Direc
     replica.replicate(link.port);
     wait_link_up(&replica);
     wait_synced(&primary, &[&replica]);
-    // The pings and acknowledgements of a second or so are in it as well; it is only a length.
+    // This includes about a second of pings and acknowledgements, which is harmless for choosing positions.
     let total = link.passed(direction);
     let mut random = Rng::new(seed);
     for at in positions(total, &mut random, primary.is_basalt() && replica.is_basalt()) {
@@ -256,7 +257,7 @@ fn syncs_aborted_anywhere() {
     at_once(cases, |case| aborted_syncs(case, seed));
 }
 
-/// A replica that does not read is dropped when its buffer is full, and the primary goes on.
+/// A replica that does not read is dropped when its buffer is full, and the primary keeps serving.
 fn overflow(&(primary, replica): &(Kind, Kind), seed: u64) {
     let directives = [
         ("client-output-buffer-limit", "replica 1mb 0 0"),
@@ -274,9 +275,9 @@ fn overflow(&(primary, replica): &(Kind, Kind), seed: u64) {
         conn.argv(&["SET", "large", &large]);
         primary.info().number("connected_slaves") == 0
     });
-    assert!(primary.log().contains("output buffer limits"), "the log tells of it:\n{}", primary.log());
+    assert!(primary.log().contains("output buffer limits"), "the log reports it:\n{}", primary.log());
     let memory = primary.info().number("used_memory");
-    assert!(memory < 100_000_000, "and what it did not read is gone: {memory} bytes");
+    assert!(memory < 100_000_000, "its unread output is freed: {memory} bytes");
     replica.resume();
     wait_until("it comes back with a full resync", || primary.info().number("sync_full") == 2);
     load.stop();
@@ -309,7 +310,7 @@ fn two_join(&(primary, replica): &(Kind, Kind), seed: u64) {
     load.wait_for(500);
     load.stop();
     wait_synced(&primary, &[&replicas[0], &replicas[1]]);
-    // A third comes too late for that snapshot, waits for a fourth, and both get one of their own.
+    // A third replica is too late for that snapshot. It waits for a fourth, and they share a new one.
     let later = [Node::start(replica, &directives), Node::start(replica, &directives)];
     later.iter().for_each(|node| node.replicate(primary.port));
     later.iter().for_each(wait_link_up);
@@ -323,7 +324,7 @@ fn one_snapshot_serves_all_that_wait() {
     at_once(PAIRS.to_vec(), |pair| two_join(pair, seed));
 }
 
-/// The primary is killed while it sends a snapshot, and comes back empty or not at all: the replica tries until there is one.
+/// The primary is killed while it sends a snapshot, and returns empty or not at all. The replica keeps retrying.
 fn primary_ends_meanwhile(&(primary, replica): &(Kind, Kind), seed: u64) {
     let directives = [("repl-diskless-load", "swapdb")];
     let (mut primary, replica) = (Node::start(primary, &directives), Node::start(replica, &directives));
@@ -336,7 +337,7 @@ fn primary_ends_meanwhile(&(primary, replica): &(Kind, Kind), seed: u64) {
         let cuts = link.cuts();
         link.limit(Direction::Down, bytes);
         replica.replicate(link.port);
-        wait_until("the snapshot is under way", || link.cuts() > cuts);
+        wait_until("the snapshot is in progress", || link.cuts() > cuts);
         primary.kill();
         wait_until("the replica is without a link", || !replica.info().link_up());
         primary.restart();

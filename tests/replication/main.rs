@@ -1,9 +1,9 @@
-//! Primaries and replicas, Basalt's and Redis's in either role, and the Sentinels that look after them.
+//! Replication tests, with Basalt and Redis as both primary and replica, and with Sentinels.
 
 #[path = "../common/mod.rs"]
 mod common;
 #[path = "../differential/families/mod.rs"]
-#[allow(dead_code)] // the load uses a part
+#[allow(dead_code)] // only partly used
 mod families;
 #[path = "../differential/generator.rs"]
 #[allow(dead_code)]

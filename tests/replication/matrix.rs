@@ -1,5 +1,5 @@
-//! Who can replicate from whom: every pair of Basalt and redis-server, and a chain of both, each with a full resync under a random
-//! write load, a cut and a partial resync, and equal contents after each.
+//! The replication compatibility matrix: every pairing of Basalt and redis-server, and a mixed chain. Each does a full
+//! resync under a random write load, then a partial resync after a cut, and must have equal contents after both.
 
 use crate::common::link::Ending;
 use crate::common::{Kind, Link, Node, seed, wait_until};
@@ -17,11 +17,11 @@ const SOCKET: &[(&str, &str)] = &[("repl-diskless-load", "swapdb")];
 const DISK: &[(&str, &str)] = &[("repl-diskless-sync", "no"), ("repl-diskless-load", "disabled")];
 const BACKLOG: &[(&str, &str)] = &[("repl-backlog-size", "32mb")];
 
-/// A replica joins a primary that is written to, loses its link, and comes back.
+/// A replica joins a primary under write load, loses its link, and reconnects.
 fn full_then_partial(pair: &Pair, seed: u64) {
     let directives = [BACKLOG, pair.directives].concat();
     let (primary, replica) = (Node::start(pair.primary, &directives), Node::start(pair.replica, &directives));
-    // Something that the full resync must take away.
+    // Data that the full resync must remove.
     replica.conn().ok("MSET of-the-replica 1 wide:1 2");
     let load = Load::start(primary.port, seed, Mix::of(pair.primary));
     load.wait_for(3000);
@@ -74,7 +74,7 @@ fn basalt_to_basalt() {
     at_once(cases, |pair| full_then_partial(pair, seed));
 }
 
-/// By files on both sides, where a side has files.
+/// Syncs through files, on each side that supports it.
 #[test]
 fn by_way_of_the_disk() {
     let seed = seed();
@@ -83,7 +83,7 @@ fn by_way_of_the_disk() {
     at_once(cases, |pair| full_then_partial(pair, seed));
 }
 
-/// redis-server and Basalt in turn, four nodes in a row: all of them end up with what the first one has, the offsets too.
+/// Chains four nodes, alternating redis-server and Basalt. All must end up with the first node's data and offset.
 fn chain(kinds: &[Kind], seed: u64) {
     let nodes: Vec<Node> = kinds.iter().map(|&kind| Node::start(kind, BACKLOG)).collect();
     let load = Load::start(nodes[0].port, seed, Mix::of(kinds[0]));
@@ -93,7 +93,7 @@ fn chain(kinds: &[Kind], seed: u64) {
         wait_link_up(&pair[1]);
     }
     load.wait_for(2000);
-    // The second node loses its first link, and all behind it go on with what it then gets.
+    // The second node loses its link and resyncs. Its downstream nodes continue with the resumed stream.
     let link = Link::to(nodes[0].port);
     nodes[1].replicate(link.port);
     wait_link_up(&nodes[1]);

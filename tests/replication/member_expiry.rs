@@ -1,9 +1,9 @@
-//! Members of sets that expire: what commands see of them, and that replicas, snapshots and copies agree.
+//! Set member expiry: its visibility to commands, and consistency across replicas, snapshots and copies.
 
 use crate::common::{Conn, Kind, Node, Reply, wait_until};
 use crate::support::{expect_replies, wait_synced};
 
-/// More than the commands of a test remove on their way, and enough to be written in pieces.
+/// More members than the test's commands remove lazily, and enough to be written in several chunks.
 const MANY: usize = 10_000;
 
 fn primary_and_replica() -> Option<(Node, Node)> {

@@ -1,4 +1,5 @@
-//! Commands that Redis 7.0 lacks: their replies, which are those of Redis 8.8, and that a Redis 7.0 can replicate their effects.
+//! Commands that Redis 7.0 lacks: their replies, which are those of Redis 8.8, and that a Redis 7.0 can replicate their
+//! effects.
 
 use crate::common::{Kind, Node};
 use crate::support::{expect_replies, wait_synced};

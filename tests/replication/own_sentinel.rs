@@ -1,4 +1,4 @@
-//! Basalt as a Sentinel: alone, and in one quorum with the distribution's, over nodes of both kinds.
+//! Basalt as a Sentinel, alone and in a quorum with Redis Sentinels, over nodes of both kinds.
 
 use crate::common::sentinels::{BOUND, NEVER_DOWN_MS, field, named, number};
 use crate::common::server::TempDir;
@@ -14,10 +14,10 @@ use std::time::Duration;
 const OWN: Kind = Kind::Basalt(1);
 const THEIRS: Kind = Kind::Redis;
 
-/// It holds only while the primary is gone: one that lives on a busy machine is not to be replaced.
+/// Applied only while the primary is down, so that a live primary on a busy machine is not replaced.
 const DOWN_AFTER_MS: u32 = 1500;
 
-/// The first is the primary.
+/// Starts a group whose first node is the primary.
 fn group(kinds: &[Kind], directives: &[(&str, &str)]) -> Vec<Node> {
     let nodes: Vec<Node> = kinds.iter().map(|kind| Node::start(*kind, directives)).collect();
     for replica in &nodes[1..] {
@@ -27,7 +27,8 @@ fn group(kinds: &[Kind], directives: &[(&str, &str)]) -> Vec<Node> {
     nodes
 }
 
-/// Waits until no failover is under way, all Sentinels name the same primary, all other nodes follow it, and their files say so.
+/// Waits until no failover is in progress, all Sentinels report the same primary, and all other nodes follow it and
+/// have saved that in their files.
 #[track_caller]
 fn wait_for_order(nodes: &[Node], sentinels: &Sentinels) {
     wait_up_to(BOUND, "all follow the primary that is named, by their files as well", || {
@@ -57,7 +58,8 @@ enum End {
     Silent,
 }
 
-/// How a primary ends, and who is to lead the failover: if nobody is named, two have to agree, and any of them leads.
+/// How the primary fails, and which kind of Sentinel must lead the failover. With `None`, two must agree and any may
+/// lead.
 type Round = (End, Option<Kind>);
 
 fn guarded((sentinels, nodes, rounds): &([Kind; 3], [Kind; 3], [Round; 2])) {
@@ -76,7 +78,7 @@ fn guarded((sentinels, nodes, rounds): &([Kind; 3], [Kind; 3], [Round; 2])) {
         }
         match leader {
             None => sentinels.set_down_after(DOWN_AFTER_MS),
-            // The others see nothing, and vote.
+            // The other Sentinels detect no failure, but still vote.
             Some(leader) => {
                 sentinels.0[leader]
                     .conn()
@@ -110,7 +112,7 @@ fn sentinels_of_both_kinds_lead_and_follow() {
     at_once(cases, guarded);
 }
 
-/// Writes key after key to whom the Sentinels name; those that the primary has acknowledged.
+/// Writes keys to the primary that the Sentinel reports. Returns the acknowledged keys.
 fn write(writer: usize, sentinel: &Node, nodes: &[Node], count: &AtomicUsize, stop: &AtomicBool) -> Vec<String> {
     let (mut kept, mut conn) = (Vec::new(), None);
     let write = |conn: &mut Option<Conn>, key: &str| -> io::Result<bool> {
@@ -140,7 +142,7 @@ fn write(writer: usize, sentinel: &Node, nodes: &[Node], count: &AtomicUsize, st
     kept
 }
 
-/// Stops the writers also when the test fails, which would wait for them for ever.
+/// Stops the writers on drop, so that a failing test does not wait for them forever.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -149,7 +151,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Everybody has a password, and the operator changes the primary twice while clients write.
+/// All nodes and Sentinels have passwords, and the operator changes the primary twice while clients write.
 #[test]
 fn a_planned_failover_loses_nothing() {
     let dir = TempDir::new();
@@ -213,7 +215,7 @@ fn a_planned_failover_loses_nothing() {
     assert_eq!(primary.conn().argv(&exists), Reply::Int(kept.len() as i64), "acknowledged writes are lost");
 }
 
-/// The replica stands still, and lacks a write.
+/// The replica is paused and lacks a write.
 #[test]
 fn a_planned_failover_that_cannot_finish_is_called_off() {
     at_once(vec![OWN, THEIRS], |kind| {
@@ -222,7 +224,7 @@ fn a_planned_failover_that_cannot_finish_is_called_off() {
             format!("sentinel monitor group 127.0.0.1 {} 1\nsentinel failover-timeout group 2000", nodes[0].port);
         let sentinel = Sentinels(vec![Node::start_sentinel(OWN, &lines)]);
         sentinel.wait_for(&nodes[0], &[&nodes[1]]);
-        // It is to remain a candidate, however long it stands still until it is chosen.
+        // Keep the replica eligible, however long it is paused before it is chosen.
         sentinel.0[0].conn().ok("SENTINEL DEBUG ping-period 60000 info-period 60000");
         wait_until("the replica is online", || nodes[0].info().text("slave0").contains("state=online"));
         nodes[1].pause();
@@ -251,7 +253,7 @@ fn scripts_run_with_no_signal_blocked() {
     });
 }
 
-/// The same words get the same answers from both kinds.
+/// Both kinds of Sentinel give the same replies to the same commands.
 #[test]
 fn settings_are_changed_as_with_redis() {
     let node = Node::start(OWN, &[]);
@@ -297,13 +299,13 @@ fn settings_are_changed_as_with_redis() {
 const ID: &str = "00112233445566778899aabbccddeeff00112233";
 const OTHER_ID: &str = "ffeeddccbbaa99887766554433221100ffeeddcc";
 
-/// Asks for a vote; to whom it has gone.
+/// Requests a vote, and returns the ID that received it.
 fn vote(sentinel: &mut Conn, node: &Node, epoch: u64, candidate: &str) -> String {
     let command = format!("SENTINEL IS-MASTER-DOWN-BY-ADDR 127.0.0.1 {} {epoch} {candidate}", node.port);
     sentinel.cmd(&command).items()[1].text()
 }
 
-/// What a Sentinel must not forget.
+/// Returns the state that a Sentinel must persist.
 fn memory(sentinel: &mut Conn) -> Vec<String> {
     let primary = sentinel.cmd("SENTINEL MASTER group");
     let names = ["port", "config-epoch", "num-slaves", "num-other-sentinels", "quorum", "down-after-milliseconds"];
@@ -311,7 +313,7 @@ fn memory(sentinel: &mut Conn) -> Vec<String> {
     fields.chain([sentinel.cmd("SENTINEL MYID").text()]).collect()
 }
 
-/// Lets a Sentinel learn of a replica, another Sentinel and epochs, and vote.
+/// Makes a Sentinel learn a replica, another Sentinel and new epochs, and cast a vote.
 fn teach(sentinel: &mut Conn, nodes: &[Node]) {
     wait_until("it knows the replica", || memory(sentinel)[2] == "1");
     let hello = format!("127.0.0.1,1,{ID},5,group,127.0.0.1,{},4", nodes[0].port);
@@ -321,7 +323,7 @@ fn teach(sentinel: &mut Conn, nodes: &[Node]) {
     assert_eq!(memory(sentinel)[1..4], ["4", "1", "1"]);
 }
 
-/// The file of a Sentinel that was killed serves the other kind, and back.
+/// Each kind of Sentinel can start from the file of the other kind after a kill.
 #[test]
 fn files_serve_both_kinds() {
     let nodes = group(&[OWN, OWN], &[]);
@@ -368,7 +370,7 @@ fn a_state_file_remembers_what_the_configuration_cannot() {
     assert!(!status.success() && said.contains("line 2"), "{said}");
 }
 
-/// What the command line and included files say gets into the file with whatever is saved.
+/// Directives from the command line and included files are saved into the file, and must not clash at the next start.
 #[test]
 fn a_command_line_that_names_a_group_serves_again() {
     let nodes = group(&[OWN, OWN], &[]);

@@ -1,5 +1,5 @@
-//! What a primary and a replica promise their clients and their operators: passwords, WAIT, enough replicas, read-only, stale data, expiry
-//! that the primary decides, roles in the configuration file, and links that lead back to where they came from.
+//! Replication behaviour that clients and operators rely on: passwords, WAIT, minimum replicas, read-only replicas,
+//! stale data, primary-driven expiry, saved roles, and replication cycles.
 
 use crate::common::link::Ending;
 use crate::common::{Conn, Kind, Link, Node, Reply, line_field, seed, wait_until};
@@ -13,7 +13,7 @@ const PAIRS: [(Kind, Kind); 4] = [
     (Kind::Basalt(2), Kind::Redis),
 ];
 
-/// A primary and a replica that is up and has acknowledged something.
+/// Starts a primary and a replica that is connected and has acknowledged a write.
 fn pair(&(primary, replica): &(Kind, Kind), directives: &[(&str, &str)]) -> (Node, Node) {
     let (primary, replica) = (Node::start(primary, directives), Node::start(replica, directives));
     join(&primary, &[&replica]);
@@ -40,12 +40,14 @@ fn a_wrong_password() {
         conn.ok("SET a 1");
         conn.ok("CONFIG SET requirepass secret");
         replica.replicate(primary.port);
-        wait_until("the log tells why", || replica.log().contains("WRONGPASS") || replica.log().contains("AUTH"));
+        wait_until("the log gives the reason", || {
+            replica.log().contains("WRONGPASS") || replica.log().contains("AUTH")
+        });
         assert!(!replica.info().link_up());
         replica.set("masterauth", "secret");
         wait_link_up(&replica);
         assert_eq!(replica.conn().cmd("GET a").text(), "1");
-        // A password that changes does not end a link that is up.
+        // Changing the password does not close an established link.
         conn.ok("CONFIG SET requirepass other");
         conn.ok("SET b 2");
         wait_until("the link still works", || replica.conn().cmd("GET b").text_or_nil() == "2");
@@ -57,7 +59,7 @@ fn a_wrong_password() {
     });
 }
 
-/// The slots of a core are a power of two only where the number of cores is one.
+/// A shard's slot count is a power of two only if the shard count is.
 #[test]
 fn a_primary_of_any_number_of_shards() {
     at_once(vec![3, 5, 6, 7], |&shards| {
@@ -79,7 +81,7 @@ fn a_replica_of_itself() {
         let mut conn = node.conn();
         conn.ok("SET a 1");
         node.replicate(node.port);
-        wait_until("it is told that it has no link", || node.log().contains("NOMASTERLINK"));
+        wait_until("it is refused for lack of a link", || node.log().contains("NOMASTERLINK"));
         let info = node.info();
         assert!(info.is_replica() && !info.link_up());
         assert_eq!(conn.cmd("GET a").text(), "1", "nothing is lost");
@@ -89,8 +91,8 @@ fn a_replica_of_itself() {
     });
 }
 
-/// A follows B, which follows A. Nobody forbids it: they may find each other, or tell each other that there is no primary; either way
-/// nothing is lost, and when one is promoted the other goes on with a partial resync.
+/// A follows B, which follows A. This is allowed: they may connect, or refuse each other for lack of a primary. Either
+/// way no data is lost, and after one is promoted the other does a partial resync.
 #[test]
 fn a_cycle() {
     at_once(PAIRS.to_vec(), |kinds| {
@@ -113,7 +115,7 @@ fn a_cycle() {
     });
 }
 
-/// A chain whose end the beginning follows.
+/// A chain whose first node follows its last.
 #[test]
 fn a_cycle_of_three() {
     let kinds = vec![[Kind::Basalt(2), Kind::Basalt(1), Kind::Basalt(4)], [Kind::Redis, Kind::Basalt(2), Kind::Redis]];
@@ -158,7 +160,7 @@ fn wait_counts_those_that_have_it() {
         conn.ok("SET a 2");
         assert_eq!(conn.cmd("WAIT 1 10000").int(), 1);
         assert_eq!(conn.cmd("WAIT 2 50").int(), 1, "one of them is stopped");
-        // Another client has written nothing: it has nothing to wait for.
+        // A client that has written nothing has nothing to wait for.
         let mut other = nodes[0].conn();
         assert_eq!(other.cmd("WAIT 2 0").int(), 2);
         conn.send(&["WAIT", "2", "0"]).expect("sending");
@@ -175,7 +177,7 @@ fn wait_counts_those_that_have_it() {
     });
 }
 
-/// Who waits when the node becomes a replica is told, and let go.
+/// Blocked clients are unblocked with an error when the node becomes a replica.
 #[test]
 fn a_new_role_unblocks() {
     at_once(vec![Kind::Basalt(2), Kind::Redis], |&kind| {
@@ -211,7 +213,7 @@ fn enough_good_replicas_to_write() {
         let mut conn = primary.conn();
         let refused = "NOREPLICAS Not enough good replicas to write.";
         assert_eq!(conn.cmd("SET a 1").text(), refused);
-        assert!(conn.cmd("GET a").is_nil(), "reading goes on");
+        assert!(conn.cmd("GET a").is_nil(), "reads are still served");
         conn.ok("MULTI");
         assert_eq!(conn.cmd("SET a 1").text(), refused);
         assert!(conn.cmd("EXEC").text().starts_with("EXECABORT"));
@@ -252,12 +254,12 @@ fn a_replica_is_read_only() {
         replica.set("replica-read-only", "no");
         assert_eq!(conn.cmd("SET local 1").text(), "OK");
         primary.conn().ok("SET shared 1");
-        wait_until("what comes from the primary goes on", || third.conn().cmd("GET shared").text_or_nil() == "1");
-        assert!(third.conn().cmd("GET local").is_nil(), "what is written locally stays there");
+        wait_until("the primary's writes are forwarded", || third.conn().cmd("GET shared").text_or_nil() == "1");
+        assert!(third.conn().cmd("GET local").is_nil(), "local writes are not forwarded");
         replica.set("replica-read-only", "yes");
         assert_eq!(conn.cmd("SET local 2").text(), refused);
         assert_eq!(conn.cmd("GET local").text(), "1");
-        // A client of the replica that queued writes before may not run them after.
+        // Writes queued before the node became a replica must not run afterwards.
         primary.promote();
         let mut queued = primary.conn();
         queued.ok("MULTI");
@@ -267,7 +269,8 @@ fn a_replica_is_read_only() {
     });
 }
 
-/// Where clients of a replica may write, their keys expire for them, and what gets in the way of the primary's stream does not end it.
+/// On a writable replica, locally written keys expire locally, and conflicts with the primary's stream do not break the
+/// link.
 #[test]
 fn a_replica_that_takes_writes() {
     at_once(PAIRS.to_vec(), |kinds| {
@@ -280,14 +283,14 @@ fn a_replica_that_takes_writes() {
         conn.ok("SET list text");
         assert_eq!(primary.conn().cmd("RPUSH list a").int(), 1);
         primary.conn().ok("SET shared 1");
-        wait_until("the stream goes on", || conn.cmd("GET shared").text_or_nil() == "1");
+        wait_until("the stream continues", || conn.cmd("GET shared").text_or_nil() == "1");
         assert_eq!(conn.cmd("GET list").text(), "text");
-        // Of the lock the primary knows nothing.
+        // The primary does not know of the lock key.
         wait_until("the lock has gone by itself", || conn.cmd("DBSIZE").int() == 2);
     });
 }
 
-/// Without a link, and told not to serve what it has, a replica answers as a redis-server does: command by command.
+/// With no link and `replica-serve-stale-data no`, a replica answers each command as redis-server does.
 #[test]
 fn stale_data_is_not_served() {
     const LINES: [&str; 22] = [
@@ -367,7 +370,7 @@ fn a_role_outlives_a_restart_once_it_is_in_the_file() {
     });
 }
 
-/// A key whose time has come is gone for readers of a replica, and there until its primary says DEL.
+/// An expired key is hidden from a replica's readers, but stays until the primary sends DEL.
 #[test]
 fn expiry_is_the_primary_s() {
     at_once(PAIRS.to_vec(), |kinds| {
@@ -375,7 +378,7 @@ fn expiry_is_the_primary_s() {
         let (mut writer, mut reader) = (primary.conn(), replica.conn());
         writer.ok("SET stays 1");
         let mut life_ms = 200;
-        // A machine that is busy just then may let the primary expire them before it is stopped: once more, with longer lives.
+        // On a busy machine the keys may expire before the primary is paused. If so, retry with longer TTLs.
         loop {
             let shorts = (0..8)
                 .map(|i| crate::common::conn::encode(&["SET", &format!("short:{i}"), "v", "PX", &life_ms.to_string()]));
@@ -410,7 +413,8 @@ fn expiry_is_the_primary_s() {
     });
 }
 
-/// Keys that expire while databases change places: the DEL that tells of one must not meet the key of the same name in the other database.
+/// Keys expire while databases are swapped. The replicated DEL must not hit the key of the same name in the other
+/// database.
 #[test]
 fn expiry_beside_swapdb() {
     at_once(vec![(Kind::Basalt(4), Kind::Basalt(2)), (Kind::Basalt(2), Kind::Redis)], |kinds| {
@@ -444,7 +448,8 @@ fn expiry_beside_swapdb() {
     });
 }
 
-/// What a command stores of other keys is the same on a replica, also where the time of one of them passes while somebody reads it.
+/// A command that stores a result from other keys gives the same result on a replica, even if a source expires during a
+/// concurrent read.
 #[test]
 fn sources_that_expire_beside_readers() {
     const ROUNDS: usize = 200;
@@ -458,7 +463,7 @@ fn sources_that_expire_beside_readers() {
         let writers = AtomicUsize::new(2);
         let beside = |lines: &[String]| {
             let mut conn = primary.conn();
-            // Bounded, as a writer may have failed.
+            // Bounded, in case a writer has failed.
             for _ in 0..100 * ROUNDS {
                 if writers.load(Ordering::SeqCst) == 0 {
                     return;
@@ -488,7 +493,7 @@ fn sources_that_expire_beside_readers() {
     });
 }
 
-/// A promoted replica expires what it held back.
+/// A promoted replica removes the expired keys that it had kept.
 #[test]
 fn a_promoted_replica_expires_by_itself() {
     at_once(vec![(Kind::Redis, Kind::Basalt(2)), (Kind::Basalt(2), Kind::Basalt(4))], |kinds| {
@@ -525,14 +530,14 @@ fn a_replica_does_not_evict() {
         wait_synced(&primary, &[&replica]);
         let info = replica.info();
         assert_eq!((info.number("evicted_keys"), replica.conn().cmd("DBSIZE").int()), (0, 2000));
-        // As a primary it does, and what buffers of the stream are left is gone soon.
+        // As a primary it evicts, and its remaining stream buffers are soon freed.
         replica.promote();
         wait_until("there is room for one more", || !replica.conn().cmd("SET one more").is_error());
         assert!(replica.info().number("evicted_keys") > 0);
     });
 }
 
-/// Messages reach the subscribers of every replica behind a primary.
+/// Published messages reach the subscribers of every downstream replica.
 #[test]
 fn messages_go_to_replicas() {
     at_once(PAIRS.to_vec(), |kinds| {
@@ -548,7 +553,7 @@ fn messages_go_to_replicas() {
     });
 }
 
-/// A block is seen whole on a replica, and commands over keys of several cores as well.
+/// Blocks and multi-shard commands are atomic on a replica.
 #[test]
 fn blocks_are_whole_on_a_replica() {
     let kinds =
@@ -582,14 +587,14 @@ fn blocks_are_whole_on_a_replica() {
     });
 }
 
-/// The same fields of INFO and the same ROLE as a redis-server in the same place.
+/// INFO has the same fields, and ROLE the same shape, as on a redis-server in the same role.
 #[test]
 fn info_and_role_have_redis_s_shape() {
     let fields = |node: &Node| {
         let text = node.conn().cmd("INFO replication").text();
         text.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.to_owned()).collect::<Vec<_>>()
     };
-    /// The kinds of replies in a reply.
+    /// Returns the structure of a reply, as type names.
     fn shape(reply: &Reply) -> String {
         match reply {
             Reply::Array(items) => format!("[{}]", items.iter().map(shape).collect::<Vec<_>>().join(" ")),
@@ -611,7 +616,7 @@ fn info_and_role_have_redis_s_shape() {
         pairs.map(|(name, _)| name.to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(slave(&redis.0), slave(&basalt.0));
-    // Without its link a replica tells more.
+    // A replica reports more fields while its link is down.
     for (primary, replica) in [&redis, &basalt] {
         let link = Link::to(primary.port);
         replica.replicate(link.port);
@@ -632,7 +637,7 @@ fn a_replica_counts_the_commands_of_its_primary() {
         for i in 0..10 {
             writer.ok(&format!("SET k:{i} v"));
         }
-        // Of several cores.
+        // A multi-shard command.
         writer.ok("MSET k:1 v k:2 v k:3 v k:4 v k:5 v k:6 v");
         wait_synced(&primary, &[&replica]);
         let figures = replica.conn().cmd("INFO commandstats").text();
@@ -642,7 +647,7 @@ fn a_replica_counts_the_commands_of_its_primary() {
     });
 }
 
-/// CLIENT LIST and CLIENT KILL know both ends of a link.
+/// CLIENT LIST and CLIENT KILL cover both ends of a replication link.
 #[test]
 fn both_ends_are_clients() {
     at_once(PAIRS.to_vec(), |kinds| {

@@ -1,18 +1,18 @@
-//! The distribution's Sentinel looks after a group of nodes: three of them, over one primary and two replicas.
+//! Three Redis Sentinels monitor a group of one primary and two replicas.
 //!
-//! The primary is killed while it is written to; Sentinel promotes the replica that may be promoted, the other one follows it, the old
-//! primary is made a replica when it comes back, then all change places once more at the operator's wish. The time from the kill to
-//! the first write that is accepted again is printed for each kind of group; nothing is asserted about it.
+//! The primary is killed under write load. Sentinel promotes the only eligible replica, and the other follows it. The
+//! old primary returns as a replica, and the operator then requests another failover. The time from the kill to the
+//! first accepted write is printed for each kind of group, but not asserted.
 
 use crate::common::sentinels::{BOUND, NEVER_DOWN_MS};
 use crate::common::{Conn, Kind, Node, Reply, Sentinels, seed, wait_until, wait_up_to};
 use crate::support::{Load, Mix, at_once, wait_link_up, wait_synced};
 use std::time::Instant;
 
-/// It holds only while the primary is dead: one that lives on a busy machine is not to be replaced.
+/// Applied only while the primary is down, so that a live primary on a busy machine is not replaced.
 const DOWN_AFTER_MS: u32 = 3000;
 
-/// Sets a key on whichever of the nodes takes it first; the port of that one.
+/// Sets a key on the first node that accepts it, and returns that node's port.
 fn first_write(nodes: &[&Node]) -> u16 {
     let start = Instant::now();
     loop {
@@ -29,7 +29,7 @@ fn first_write(nodes: &[&Node]) -> u16 {
 
 fn watched(kinds: &[Kind; 3], seed: u64) {
     let backlog = ("repl-backlog-size", "32mb");
-    // The third may never be promoted, so that it is known who will be.
+    // The third node is not eligible, so the promoted node is known in advance.
     let mut first = Node::start(kinds[0], &[backlog]);
     let (second, third) =
         (Node::start(kinds[1], &[backlog]), Node::start(kinds[2], &[backlog, ("replica-priority", "0")]));
@@ -45,7 +45,7 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
     first.kill();
     let killed = Instant::now();
     sentinels.set_down_after(DOWN_AFTER_MS);
-    // How much the third has got from the old primary; unknown if it follows the new one before it is asked.
+    // The third node's offset from the old primary. It stays unknown if the node switches before it is polled.
     let mut third_offset = None;
     wait_up_to(BOUND, "a replica is promoted", || {
         let info = third.info();
@@ -65,7 +65,7 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
         let info = third.info();
         info.link_up() && info.number("master_port") == i64::from(second.port)
     });
-    // What the old primary sent last may have reached only the third, which must start anew then.
+    // The old primary's last writes may have reached only the third node, which then needs a full sync.
     let promoted = second.info();
     if third_offset.is_some_and(|offset| offset < promoted.number("second_repl_offset")) {
         assert_eq!(promoted.number("sync_full"), 0, "a partial resync is enough");
@@ -89,7 +89,7 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
     change_places(&sentinels, &second, &first, &third, seed);
 }
 
-/// SENTINEL FAILOVER: from a primary that lives to the only replica that may be one.
+/// Runs SENTINEL FAILOVER from a live primary to the only eligible replica.
 fn change_places(sentinels: &Sentinels, old: &Node, new: &Node, other: &Node, seed: u64) {
     sentinels.wait_for(old, &[new, other]);
     sentinels.fail_over();

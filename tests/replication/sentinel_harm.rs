@@ -1,4 +1,4 @@
-//! What means harm to a Sentinel: clients, hello messages, and nodes that are none.
+//! A Sentinel under hostile input: from clients, in hello messages, and from servers that are not real nodes.
 
 use crate::common::conn::is_gone;
 use crate::common::sentinels::{BOUND, field, named, number};
@@ -15,7 +15,7 @@ use std::time::Instant;
 const OWN: Kind = Kind::Basalt(1);
 const ID: &str = "00112233445566778899aabbccddeeff00112233";
 
-/// Whatever is said to a Sentinel's port, or published at a node, it goes on, and its file can be read.
+/// A Sentinel survives any input on its port or hello channel, and its file stays loadable.
 #[test]
 fn clients_that_mean_harm() {
     let node = Node::start(OWN, &[]);
@@ -58,7 +58,7 @@ fn clients_that_mean_harm() {
         &format!("127.0.0.1,1,{ID},1,group,1.1.1.1 1\nsentinel monitor evil 127.0.0.1 1 1,1,1"),
     ];
     for hello in hellos {
-        // Some clients of a node may do no more than that.
+        // Some clients of a node may be allowed only to publish.
         node.conn().argv(&["PUBLISH", "__sentinel__:hello", hello]);
         sentinel.conn().argv(&["PUBLISH", "__sentinel__:hello", hello]);
         sentinel.assert_healthy();
@@ -70,18 +70,18 @@ fn clients_that_mean_harm() {
     assert_eq!(sentinel.conn().cmd("SENTINEL MASTERS").items().len(), 1, "{}", sentinel.config_file());
 }
 
-/// What something that is no node does with a connection.
+/// How a fake node treats a connection.
 #[derive(Clone, Copy, Debug)]
 enum Manner {
     Silent,
     HangsUp,
-    /// Answers whatever comes with this.
+    /// Answers every request with this text.
     Says(&'static str),
     /// Begins a reply and never ends it.
     Endless,
 }
 
-/// Serves until the test's process ends; the port, and how many connections there were.
+/// Starts a fake node that runs until the test process exits. Returns its port and a connection counter.
 fn pretend(manner: Manner) -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("a bound listener").port();
@@ -90,7 +90,7 @@ fn pretend(manner: Manner) -> (u16, Arc<AtomicUsize>) {
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             count.fetch_add(1, Ordering::SeqCst);
-            // A connection that breaks is what this is about.
+            // Connection errors are expected here.
             thread::spawn(move || drop(serve(stream, manner)));
         }
     });
@@ -115,7 +115,7 @@ fn serve(mut stream: TcpStream, manner: Manner) -> std::io::Result<()> {
     Ok(())
 }
 
-/// They are found down, and cost neither the node beside them nor the Sentinel anything.
+/// Fake nodes are marked down, and harm neither the real node nor the Sentinel.
 #[test]
 fn nodes_that_are_none() {
     const LIES: &str = "$94\r\nrole:master\r\nslave0:ip=1.1.1.1 1\x0b\"x,port=1,state=online\r\nslave1:ip=::1\"',port=1,state=online\r\n\r\n";
@@ -155,7 +155,7 @@ fn nodes_that_are_none() {
     assert_eq!(sentinel.conn().cmd("SENTINEL MASTERS").items().len(), manners.len() + 1);
 }
 
-/// A disk that takes nothing more: whoever voted all the same could vote once more after a restart.
+/// A Sentinel that voted despite a failed save could vote again after a restart.
 #[test]
 fn a_vote_that_cannot_be_saved_is_not_given() {
     let (node, dir) = (Node::start(OWN, &[]), TempDir::new());

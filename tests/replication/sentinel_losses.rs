@@ -26,7 +26,7 @@ impl Pair {
         Pair { primary, replica, link }
     }
 
-    /// One Sentinel that has read the replica's INFO.
+    /// Starts one Sentinel and waits until it has read the replica's INFO.
     fn watch(&self, lines: &str) -> Sentinels {
         let monitor = format!("sentinel monitor group 127.0.0.1 {} 1\n{lines}", self.primary.port);
         let sentinel = Node::start_sentinel(OWN, &monitor);
@@ -38,7 +38,7 @@ impl Pair {
     }
 }
 
-/// What a primary denies to the Sentinel, as an ACL rule.
+/// ACL rules with which a primary denies commands to the Sentinel.
 const DENIALS: [&str; 2] = ["-failover", "-failover -client|pause"];
 
 fn denying() -> Vec<(Kind, &'static str)> {
@@ -53,7 +53,7 @@ fn a_primary_that_denies_failover_is_replaced_when_the_replica_has_caught_up() {
         pair.primary.conn().ok(&format!("ACL SETUSER default {rule}"));
         pair.link.stall(true);
         pair.primary.conn().ok("SET last 1");
-        // The leader gives up after some seconds, which a busy machine may take.
+        // Retry, because the leader gives up after a few seconds, which a busy machine may exceed.
         wait_up_to(BOUND, "the replica takes over", || {
             sentinel.0[0].conn().cmd("SENTINEL FAILOVER group");
             if sentinel.0[0].log().contains("does not hand over by itself") {
@@ -91,7 +91,7 @@ fn a_replica_that_stays_behind_is_promoted_only_by_force() {
     });
 }
 
-/// PUBLISH waits with the writes, and so does the hello message.
+/// A write pause blocks PUBLISH, and so the hello message too.
 #[test]
 fn a_primary_that_holds_writes_back_is_not_down() {
     let primary = Node::start(OWN, &[]);
@@ -108,7 +108,7 @@ fn a_primary_that_holds_writes_back_is_not_down() {
     wait_until("it has a name", || connection().is_some());
     let first = connection();
     primary.conn().ok("CLIENT PAUSE 600000 WRITE");
-    wait_up_to(BOUND, "it connects anew", || connection().is_some_and(|id| Some(id) != first));
+    wait_up_to(BOUND, "it reconnects", || connection().is_some_and(|id| Some(id) != first));
     assert!(!sentinel.log().contains("+sdown"), "{}", sentinel.log());
 }
 
@@ -117,7 +117,7 @@ fn a_primary_that_restarts_empty_is_replaced() {
     at_once(vec![OWN, Kind::Redis], |kind| {
         let mut pair = Pair::start(*kind);
         let sentinel = pair.watch("");
-        // Stands for the delay before a full sync.
+        // Simulates the delay before a full sync.
         pair.link.refuse(true);
         pair.primary.kill();
         pair.primary.restart();

@@ -1,7 +1,7 @@
-//! What a primary sends its replicas: the stream of Basalt beside that of redis-server, for the same commands.
+//! Compares Basalt's replication stream with redis-server's for the same commands.
 //!
-//! A connection of the test's own plays the replica. Where Basalt tells replicas the same in other words, the line says which, and
-//! `src/commands/propagation/tests.rs` says why. Times are compared as what they are ahead of now.
+//! A test connection acts as the replica. Where Basalt propagates an equivalent but different command, the line gives
+//! it, and `src/commands/propagation/tests.rs` explains why. Timestamps are compared relative to the current time.
 
 use crate::common::conn::encode;
 use crate::common::{Conn, Kind, Node, Reply, wait_until};
@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A replica that has its snapshot, and reads on.
+/// A fake replica that has received its snapshot and reads the stream.
 struct Listener {
     conn: Conn,
     db: String,
@@ -22,7 +22,7 @@ impl Listener {
     fn join(port: u16) -> Listener {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        // Without a capability the snapshot comes with its length, and the stream right behind it.
+        // Without capabilities, the snapshot is length-prefixed and the stream follows immediately.
         stream.write_all(&encode(&["PSYNC", "?", "-1"])).expect("sending");
         let length = loop {
             let line = line(&mut stream);
@@ -35,7 +35,7 @@ impl Listener {
         Listener { conn: Conn::over(stream).expect("a connection"), db: String::new(), marks: 0 }
     }
 
-    /// The stream up to a mark that is set now, each command behind its database, without pings.
+    /// Publishes a marker and returns the stream up to it, without pings. Each command is prefixed with its database.
     fn so_far(&mut self, client: &mut Conn) -> Vec<String> {
         self.marks += 1;
         let mark = format!("mark:{}", self.marks);
@@ -65,7 +65,8 @@ fn line(stream: &mut TcpStream) -> String {
     String::from_utf8_lossy(&line).trim_end().to_owned()
 }
 
-/// A command as one line. A Unix time in milliseconds that is near is shown as the hundreds of seconds that it is ahead, rounded up.
+/// Formats a command as one line. A Unix time in milliseconds near the present is shown relative to it, rounded up to
+/// 100 s.
 fn shown(words: &[Vec<u8>]) -> String {
     const NEAR_MS: i64 = 3_600_000;
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis() as i64;
@@ -73,7 +74,7 @@ fn shown(words: &[Vec<u8>]) -> String {
         let ahead_ms = std::str::from_utf8(word).ok().and_then(|text| text.parse::<i64>().ok()).map(|ms| ms - now_ms);
         match ahead_ms.filter(|ahead_ms| (-NEAR_MS..NEAR_MS).contains(ahead_ms)) {
             Some(..0) => "<past>".to_owned(),
-            // A busy machine may be late by some of them.
+            // Rounding absorbs delays on a busy machine.
             Some(ahead_ms) => format!("<now+{}s>", (ahead_ms + 99_999) / 100_000 * 100),
             None => crate::common::conn::escape(word),
         }
@@ -81,8 +82,8 @@ fn shown(words: &[Vec<u8>]) -> String {
     words.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// Lines that both are told; behind `=>` what Basalt sends where redis-server sends other words. A line of several commands is separated by `;`, and
-/// `~` waits until a key is gone.
+/// The lines sent to both servers. `=>` precedes Basalt's stream where it differs from redis-server's. `;` separates
+/// commands, and `~` waits until a key is gone.
 const LINES: &[&str] = &[
     "SET k v",
     "SET k v EX 100",
@@ -155,7 +156,7 @@ const LINES: &[&str] = &[
     "FLUSHALL SYNC",
 ];
 
-/// Runs the commands of a line, and gives what the replica was sent.
+/// Runs the commands of a line, and returns what the replica received.
 fn run(line: &str, client: &mut Conn, replica: &mut Listener) -> Vec<String> {
     for command in line.split("; ") {
         match command.strip_prefix('~') {
@@ -186,13 +187,14 @@ fn the_stream_is_that_of_redis() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// A block goes to replicas at its end. If one were told before that a key is gone which the block has written, it would keep the key.
+/// A block is propagated at its end. If the expiry of a key that it wrote were propagated first, the replica would keep
+/// the key.
 #[test]
 fn what_a_block_has_written_expires_behind_it() {
     for shards in [1, 2] {
         let node = Node::start(Kind::Basalt(shards), &[("enable-debug-command", "yes")]);
         let (mut client, mut replica) = (node.conn(), Listener::join(node.port));
-        // SWAPDB looks after watched keys.
+        // SWAPDB checks watched keys for expiry.
         let mut watcher = node.conn();
         watcher.ok("WATCH x");
         for command in ["SCAN 0", "DEBUG OBJECT x", "SWAPDB 0 1"] {
@@ -204,7 +206,7 @@ fn what_a_block_has_written_expires_behind_it() {
     }
 }
 
-/// RESTORE carries a payload, which is no text.
+/// RESTORE is tested separately because its payload is binary.
 #[test]
 fn a_restored_key_comes_with_its_moment() {
     let sent = [Kind::Redis, Kind::Basalt(2)].map(|kind| {
@@ -228,8 +230,8 @@ fn a_restored_key_comes_with_its_moment() {
     assert_eq!(sent[0].len(), 5, "{sent:?}");
 }
 
-/// Requests that are understood although their lines end otherwise than they should: replicas get them as they should be. All keys are of one core,
-/// for only those come in their order.
+/// Requests that are accepted despite wrong line endings are propagated in canonical form. All keys are on one shard,
+/// because only then is their order defined.
 #[test]
 fn sloppy_requests_are_passed_on_clean() {
     let requests: [&[u8]; 4] = [

@@ -1,4 +1,4 @@
-//! Users on a node with several cores, in files, and between nodes. What rules mean is compared with Redis in `differential/acl.rs`.
+//! ACL users across shards, in files, and between nodes. `differential/acl.rs` compares the rules' meaning with Redis.
 
 use std::fs;
 

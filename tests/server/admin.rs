@@ -4,7 +4,7 @@ use crate::common::conn::{Conn, Reply, encode};
 use crate::common::server::free_port;
 use crate::common::{Server, config, info_field, info_number, line_field, shard_of, slot_of, wait_until};
 
-/// A node of two shards, of which one has the key `a` and the other `b`.
+/// Starts a node with two shards, where the keys `a` and `b` are on different shards.
 fn node(args: &[&str]) -> Server {
     assert_ne!(shard_of(b"a", 2), shard_of(b"b", 2));
     Server::basalt(&[&["--shards", "2"], args].concat())

@@ -1,4 +1,5 @@
-//! How many cores serve: by the load and by the configuration. What a busy node decides depends on the machine, and is left to `balance`'s simulator.
+//! Tests how load and configuration determine the number of active shards. A busy node's decisions depend on the
+//! machine, and are left to `balance`'s simulator.
 
 use crate::common::{Conn, Server, info_field, info_number, wait_until};
 
@@ -36,7 +37,7 @@ fn cores_are_taken_into_service_and_out_of_it() {
     conn.ok("CONFIG SET shards 2");
     wait_for_active(&mut conn, 2);
     conn.ok("CONFIG SET shards-active 0");
-    wait_until("the idle node gives a core back", || server.log().contains("from 2 to 1 active shards:"));
+    wait_until("the idle node deactivates a shard", || server.log().contains("from 2 to 1 active shards:"));
     wait_for_active(&mut conn, 1);
     others.iter_mut().for_each(|other| assert_eq!(other.ok("DEBUG DIGEST"), digest));
 }
@@ -50,7 +51,7 @@ fn a_core_that_is_given_back_costs_no_tracked_keys() {
     let keys: String = (0..3000).map(|n| format!(" key:{n}")).collect();
     reader.ok(&format!("EXISTS{keys}"));
     conn.ok("CONFIG SET shards-active 1");
-    // Each read makes the table keep its limit.
+    // Each read makes the tracking table enforce its limit.
     wait_until("one shard serves", || {
         (0..100).for_each(|n| drop(reader.ok(&format!("GET key:{n}"))));
         info_number(&mut conn, "active_shards") == 1
@@ -74,7 +75,7 @@ fn a_huge_slot_moves_only_on_demand() {
     assert!(slot_map(&mut conn).ends_with("-15494=3,15495=1,15496-16383=3"), "the others have moved around it");
     conn.ok("CONFIG SET shards-active 0");
     wait_until("the move is put off", || server.log().contains("so many keys"));
-    assert_eq!(slot_map(&mut conn), "0-8191=0,8192-16383=1", "the cores behind its own are given back");
+    assert_eq!(slot_map(&mut conn), "0-8191=0,8192-16383=1", "the shards after its own are deactivated");
     conn.ok("CONFIG SET shards 1");
     wait_for_active(&mut conn, 1);
     assert_eq!(conn.ok("DBSIZE").int(), 20000);
@@ -85,7 +86,7 @@ fn a_slot_with_slow_commands_gets_the_second_core_to_itself() {
     let server = start(&["--shards", "2"]);
     let (mut heavy, mut light) = (server.conn(), server.conn());
     heavy.ok("SETRANGE a 20000000 x");
-    // Heat is sampled by command time, so the other slot must take some.
+    // Load is sampled by command time, so the other slot must use some too.
     light.ok("SETRANGE b 1000000 x");
     let mut work = || {
         (0..10).for_each(|_| drop(heavy.ok("BITCOUNT a")));
@@ -97,7 +98,7 @@ fn a_slot_with_slow_commands_gets_the_second_core_to_itself() {
         slot_map(&mut observer) == "0-15494=0,15495=1,15496-16383=0"
     });
     let others: Vec<Conn> = (0..8).map(|_| server.conn()).collect();
-    wait_until("the other clients are on the first core", || {
+    wait_until("the other clients are on the first shard", || {
         work();
         let line = info_field(&mut observer, "shard1").expect("a line");
         line.contains(",connections=0,") || line.contains(",connections=1,")

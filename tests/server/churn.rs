@@ -1,18 +1,19 @@
-//! Churn: every kind of client at once, most of them dying at a bad moment, while others go on with ordinary work.
+//! A churn test: every kind of client at once, most of them disconnecting at a bad moment, while others do ordinary
+//! work.
 //!
-//! What must hold: ordinary clients are always answered, and when all are gone the node is at rest: no lock is held, nobody waits, descriptors and memory
-//! are back. How long the worst PING and MSET took is printed, not asserted.
+//! Ordinary clients must always be answered. Once all clients are gone, the node must hold no locks and no waiters, and
+//! must have released its descriptors and memory. The worst PING and MSET latencies are printed, but not asserted.
 //!
-//! `BASALT_CHURN_SECONDS` (default 8), `BASALT_TEST_SEED`.
+//! `BASALT_CHURN_SECONDS` (default 8) sets the duration. `BASALT_TEST_SEED` sets the seed.
 
 use crate::common::{Conn, Rng, Server, wait_until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Keys that all clients use, spread over the cores.
+/// Number of keys that all clients share, spread over the shards.
 const KEYS: usize = 64;
 
-/// Between two clients of one kind.
+/// Pause between two clients of one kind.
 const PAUSE: Duration = Duration::from_millis(2);
 
 struct Churn {
@@ -28,7 +29,7 @@ fn key(rng: &mut Rng) -> String {
     format!("key:{}", rng.below(KEYS))
 }
 
-/// Some keys, most likely of several cores.
+/// Returns random keys, most likely on several shards.
 fn keys(rng: &mut Rng, count: usize) -> String {
     (0..count).map(|_| key(rng)).collect::<Vec<_>>().join(" ")
 }
@@ -43,14 +44,14 @@ impl Churn {
         Conn::open(self.port)
     }
 
-    /// Sends lines without reading any answer, then hangs up: with a reset, or in order.
+    /// Sends commands without reading any reply, then closes or resets the connection.
     fn die_after(&self, rng: &mut Rng, lines: &[String]) {
         let mut conn = self.open();
         let words = lines.iter().map(|line| line.split(' ').collect::<Vec<_>>());
         let bytes: Vec<u8> = words.flat_map(|words| crate::common::conn::encode(&words)).collect();
-        // Anywhere, also in the middle of a command.
+        // Cut anywhere, even in the middle of a command.
         let sent = if rng.below(3) == 0 { rng.below(bytes.len()) } else { bytes.len() };
-        // Another client may have killed this one, which is part of the game.
+        // Another client may have killed this one, which is expected.
         let _ = conn.send_raw(&bytes[..sent]);
         if rng.below(2) == 0 {
             conn.reset();
@@ -65,18 +66,18 @@ impl Churn {
     }
 }
 
-/// One kind of client: what one of them does, again and again.
+/// One kind of client, as a function that is called repeatedly.
 type Kind = fn(&Churn, &mut Rng);
 
 const KINDS: [Kind; 11] = [
-    // Connects, asks for one thing, and goes.
+    // Connects, sends one command, and disconnects.
     |churn, rng| {
         let mut conn = churn.open();
         let name = key(rng);
         let _ = conn.send(&["SET", &name, "value"]);
         let _ = conn.read();
     },
-    // Dies in the middle of a block over several cores.
+    // Disconnects in the middle of a multi-shard block.
     |churn, rng| {
         let mut lines = vec!["MULTI".to_owned()];
         for _ in 0..rng.below(6) + 1 {
@@ -92,13 +93,13 @@ const KINDS: [Kind; 11] = [
         lines.push("EXEC".to_owned());
         churn.die_after(rng, &lines);
     },
-    // The same with a watched key.
+    // Disconnects in the middle of a block with watched keys.
     |churn, rng| {
         let lines =
             [format!("WATCH {}", keys(rng, 3)), "MULTI".to_owned(), format!("DEL {}", keys(rng, 3)), "EXEC".to_owned()];
         churn.die_after(rng, &lines);
     },
-    // Waits for lists of several cores, and may die before anything comes.
+    // Blocks on lists on several shards, and may disconnect before it is served.
     |churn, rng| {
         let line = match rng.below(3) {
             0 => format!("BLMOVE list:{} list:{} LEFT RIGHT 0.05", rng.below(8), rng.below(8)),
@@ -119,7 +120,7 @@ const KINDS: [Kind; 11] = [
             let _ = conn.read();
         }
     },
-    // Ask for much and read nothing.
+    // Subscribes to a lot of output and reads none of it.
     |churn, rng| {
         let mut conn = churn.open();
         let _ = conn.send([["MONITOR"].as_slice(), &["PSUBSCRIBE", "*"]][rng.below(2)]);
@@ -138,14 +139,14 @@ const KINDS: [Kind; 11] = [
             let _ = conn.send(&["GET", &key(rng)]);
         }
     },
-    // Operators.
+    // Runs administrative commands.
     |churn, rng| {
         let mut conn = churn.open();
         let line = match rng.below(10) {
             0 => "INFO everything".to_owned(),
             1 => "CLIENT LIST".to_owned(),
             2 => "SWAPDB 1 2".to_owned(),
-            // Rarely: one behind the other they would hold up writers for good, in Redis as well.
+            // Keep this rare: back-to-back pauses would block writers forever, in Redis too.
             3 if rng.below(100) == 0 => "CLIENT PAUSE 5 WRITE".to_owned(),
             4 => "FLUSHALL ASYNC".to_owned(),
             5 => "KEYS *".to_owned(),
@@ -159,7 +160,7 @@ const KINDS: [Kind; 11] = [
             let _ = conn.read();
         }
     },
-    // Ordinary clients, who must be answered.
+    // Ordinary clients, which must be answered.
     |churn, rng| {
         let mut conn = churn.open();
         for _ in 0..200 {
@@ -192,7 +193,8 @@ fn run(churn: &Churn, seconds: u64) {
                 let mut rng = Rng::new(churn.seed + number as u64);
                 while churn.goes_on() {
                     kind(churn, &mut rng);
-                    // Who waits for no answer could otherwise come faster than any node can serve, up to `maxclients`.
+                    // Without a pause, clients that read no replies could connect faster than any node serves them, up
+                    // to `maxclients`.
                     std::thread::sleep(PAUSE);
                 }
             });
@@ -206,7 +208,7 @@ fn descriptors(server: &Server) -> usize {
     std::fs::read_dir(format!("/proc/{}/fd", server.pid())).expect("it runs").count()
 }
 
-/// The sum of a figure over all shards.
+/// Returns the sum of an INFO field over all shards.
 fn of_shards(conn: &mut Conn, field: &str) -> u64 {
     let info = conn.ok("INFO shards").text();
     let values = info.split([',', '\n', ':']).filter_map(|pair| pair.trim().strip_prefix(field)?.strip_prefix('='));
@@ -223,7 +225,7 @@ fn info(conn: &mut Conn, field: &str) -> u64 {
 fn after_churn_the_node_is_at_rest() {
     let seconds = std::env::var("BASALT_CHURN_SECONDS").map_or(8, |seconds| seconds.parse().expect("a number"));
     let mut server = Server::basalt(&["--shards", "4"]);
-    if !server.is_basalt_or_say("what a core holds locked") {
+    if !server.is_basalt_or_say("a shard's locked keys") {
         return;
     }
     let descriptors_before = descriptors(&server);
@@ -249,10 +251,10 @@ fn after_churn_the_node_is_at_rest() {
     for figure in ["locks", "watched_keys"] {
         wait_until(figure, || of_shards(&mut conn, figure) == 0);
     }
-    // This connection is one more.
+    // Allow for this test's own connection.
     wait_until("descriptors are closed", || descriptors(&server) <= descriptors_before + 1);
     conn.ok("FLUSHALL");
-    // What the cores keep for reuse goes by and by.
+    // The shards release their cached buffers gradually.
     let at_rest = info(&mut conn, "used_memory_startup") + (8 << 20);
     wait_until("memory is given back", || info(&mut conn, "used_memory") < at_rest);
 }

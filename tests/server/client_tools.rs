@@ -1,4 +1,4 @@
-//! The tools people point at a Redis: redis-cli in all its modes, redis-benchmark. They must work unchanged and report no error.
+//! Checks that Redis's own tools work unchanged and without errors: redis-cli in all its modes, and redis-benchmark.
 
 use crate::common::{Server, on_path, wait_until};
 use std::fs::File;
@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// How long a tool may take for what it does here.
+/// Timeout for one run of a tool.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Output {
@@ -48,7 +48,7 @@ fn run(command: &mut Command, input: &str) -> Output {
     }
 }
 
-/// Ends a process that takes too long, so that no test hangs.
+/// Kills a process that takes too long, so that no test hangs.
 struct Killer {
     done: mpsc::Sender<()>,
     thread: std::thread::JoinHandle<bool>,
@@ -61,7 +61,8 @@ impl Killer {
         let thread = std::thread::spawn(move || {
             let late = waiting.recv_timeout(bound) == Err(mpsc::RecvTimeoutError::Timeout);
             if late {
-                // SAFETY: kill only takes numbers; the child is waited for only after this thread was joined or has fired.
+                // SAFETY: kill only takes numbers; the child is waited for only after this thread was joined or has
+                // fired.
                 unsafe { libc::kill(pid, libc::SIGKILL) };
             }
             late
@@ -70,7 +71,7 @@ impl Killer {
     }
 
     fn fired(self) -> bool {
-        // It may have fired and gone already.
+        // The thread may have fired and exited already.
         let _ = self.done.send(());
         self.thread.join().unwrap()
     }
@@ -142,7 +143,7 @@ fn mass_insertion_through_a_pipe() {
     assert!(out.contains("errors: 0, replies: 5000"), "{out}");
 }
 
-/// A terminal of our own, since hints appear only on one.
+/// Opens a pseudo-terminal. redis-cli shows hints only on a terminal.
 pub fn terminal() -> (File, OwnedFd) {
     let (mut ours, mut theirs) = (0, 0);
     let size = libc::winsize { ws_row: 25, ws_col: 120, ws_xpixel: 0, ws_ypixel: 0 };
@@ -150,7 +151,7 @@ pub fn terminal() -> (File, OwnedFd) {
     let opened =
         unsafe { libc::openpty(&mut ours, &mut theirs, std::ptr::null_mut(), std::ptr::null(), &raw const size) };
     assert_eq!(opened, 0, "no terminal: {}", std::io::Error::last_os_error());
-    // SAFETY: the call succeeded, so both are open descriptors that nobody else owns.
+    // SAFETY: the call succeeded, so both are open descriptors with no other owner.
     unsafe { (File::from_raw_fd(ours), OwnedFd::from_raw_fd(theirs)) }
 }
 
@@ -262,7 +263,7 @@ fn monitor_shows_what_others_do() {
     child.wait().unwrap();
     let tails = [
         format!(" [0 {address}] \"SET\" \"seen\" \"a \\\"quoted\\\"\\r\\nvalue\\x01\""),
-        // Shown once it has run, so with the database it switched to.
+        // A command is shown after it has run, so SELECT appears with the new database.
         format!(" [3 {address}] \"SELECT\" \"3\""),
         format!(" [3 {address}] \"GET\" \"seen\""),
         format!(" [3 {address}] \"PING\""),

@@ -1,4 +1,4 @@
-//! A configuration that changes while the node serves: by several clients at once, to extreme values, and where it listens.
+//! Runtime configuration changes: concurrent changes, extreme values, and changes of the listening address.
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::{Launch, Server, config, free_port, ok, pong, wait_until};
@@ -11,19 +11,19 @@ use std::thread;
 
 const SHARDS: u16 = 3;
 
-/// A node each of whose cores has a port of its own.
+/// Starts a node with a separate port for each shard.
 fn with_core_ports(launch: Launch, port: u16) -> Server {
     let base = (port + 1).to_string();
     let shards = SHARDS.to_string();
     launch.port(port).args(&["--shards", &shards, "--core-endpoints", "yes", "--core-port-base", &base]).start()
 }
 
-/// One connection to each core.
+/// Opens one connection to each shard.
 fn to_cores(server: &Server) -> Vec<Conn> {
     (1..=SHARDS).map(|shard| Conn::open(server.port + shard)).collect()
 }
 
-/// What a core answers to CONFIG GET of everything.
+/// Returns a shard's reply to `CONFIG GET *`.
 fn view(conn: &mut Conn) -> Vec<String> {
     conn.cmd("CONFIG GET *").items().iter().map(Reply::text).collect()
 }
@@ -51,7 +51,7 @@ fn several_clients_change_and_rewrite_at_once() {
     let port = free_port();
     let launch = Launch::basalt().bare().port(port).config("node.conf", OPERATORS).config("more.conf", "hz 20\n");
     let server = with_core_ports(launch, port);
-    if !server.is_basalt_or_say("a port for each core") {
+    if !server.is_basalt_or_say("a port for each shard") {
         return;
     }
     let before = files(server.dir());
@@ -66,14 +66,14 @@ fn several_clients_change_and_rewrite_at_once() {
     thread::scope(|scope| {
         for (number, name) in names.iter().enumerate() {
             let (mut own, mut other) = {
-                let mut cores = to_cores(&server);
-                let other = cores.remove((number + 1) % 3);
-                (cores.remove(0), other)
+                let mut conns = to_cores(&server);
+                let other = conns.remove((number + 1) % 3);
+                (conns.remove(0), other)
             };
             scope.spawn(move || {
                 for value in 1..=ROUNDS {
                     assert_eq!(own.cmd(&format!("CONFIG SET {name} {value}")), ok());
-                    assert_eq!(config(&mut other, name), value.to_string(), "{name} on another core after OK");
+                    assert_eq!(config(&mut other, name), value.to_string(), "{name} on another shard after OK");
                     assert_eq!(own.cmd("CONFIG REWRITE"), ok());
                 }
             });
@@ -91,7 +91,7 @@ fn several_clients_change_and_rewrite_at_once() {
     assert_eq!(files(server.dir()), before, "no temporary file is left");
 }
 
-/// As on a full disk.
+/// A file size limit simulates a full disk.
 #[test]
 fn a_rewrite_that_fails_leaves_the_old_file() {
     const LIMIT: libc::rlim_t = 64 << 10;
@@ -116,18 +116,18 @@ fn a_rewrite_that_fails_leaves_the_old_file() {
 #[test]
 fn a_change_of_role_and_other_changes_at_once() {
     const ROUNDS: usize = 40;
-    /// Where the other changes end should the test fail before it can tell them to.
+    /// Bounds the other changes, in case the test fails before it stops them.
     const MOST: usize = 100_000;
     let server = with_core_ports(Launch::basalt(), free_port());
-    if !server.is_basalt_or_say("a port for each core") {
+    if !server.is_basalt_or_say("a port for each shard") {
         return;
     }
     let nobody = free_port();
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
-        let mut cores = to_cores(&server);
-        let mut operator = cores.remove(0);
-        for (mut other, name) in cores.into_iter().zip(["slowlog-max-len", "hz"]) {
+        let mut conns = to_cores(&server);
+        let mut operator = conns.remove(0);
+        for (mut other, name) in conns.into_iter().zip(["slowlog-max-len", "hz"]) {
             let done = &done;
             scope.spawn(move || {
                 for value in (1..=100).cycle().take(MOST).take_while(|_| !done.load(Ordering::Relaxed)) {
@@ -146,31 +146,31 @@ fn a_change_of_role_and_other_changes_at_once() {
     assert_one_view(&server);
 }
 
-/// Whichever comes last: all cores are to listen there, and nowhere else.
+/// Whichever change comes last, all shards must listen on its address and no other.
 #[test]
 fn two_clients_move_the_node_at_once() {
     const ROUNDS: usize = 15;
     let server = with_core_ports(Launch::basalt(), free_port());
-    if !server.is_basalt_or_say("a port for each core") {
+    if !server.is_basalt_or_say("a port for each shard") {
         return;
     }
     let ports = [free_port(), free_port()];
     let addresses = ["127.0.0.1 127.0.0.2", "127.0.0.1 127.0.0.3"];
-    let mut cores = to_cores(&server);
+    let mut conns = to_cores(&server);
     for _ in 0..ROUNDS {
-        let orders = ports.map(|port| vec!["CONFIG".into(), "SET".into(), "port".into(), port.to_string()]);
-        at_once(&mut cores, orders);
-        let port: u16 = config(&mut cores[0], "port").parse().unwrap();
+        let commands = ports.map(|port| vec!["CONFIG".into(), "SET".into(), "port".into(), port.to_string()]);
+        at_once(&mut conns, commands);
+        let port: u16 = config(&mut conns[0], "port").parse().unwrap();
         let left = ports.into_iter().find(|other| *other != port).unwrap();
-        let orders = addresses.map(|to| vec!["CONFIG".into(), "SET".into(), "bind".into(), to.to_owned()]);
-        at_once(&mut cores, orders);
-        let bind = config(&mut cores[0], "bind");
-        for core in &mut cores {
+        let commands = addresses.map(|to| vec!["CONFIG".into(), "SET".into(), "bind".into(), to.to_owned()]);
+        at_once(&mut conns, commands);
+        let bind = config(&mut conns[0], "bind");
+        for core in &mut conns {
             assert_eq!((config(core, "port"), config(core, "bind")), (port.to_string(), bind.clone()));
         }
         assert!(Conn::try_open(&format!("127.0.0.1:{left}")).is_err(), "{left} is left");
         for host in ["127.0.0.1", "127.0.0.2", "127.0.0.3"] {
-            // As many as there are cores, and more: a core that does not serve its listener would be noticed.
+            // Connect more often than there are shards, to detect one that does not serve its listener.
             for _ in 0..2 * SHARDS {
                 let answer = Conn::try_open(&format!("{host}:{port}")).map(|mut conn| conn.cmd("PING"));
                 assert_eq!(answer.is_ok(), bind.contains(host), "{host} with bind {bind}");
@@ -179,12 +179,12 @@ fn two_clients_move_the_node_at_once() {
     }
 }
 
-/// Sends each order by another core, all before any is answered.
-fn at_once(cores: &mut [Conn], orders: [Vec<String>; 2]) {
-    for (core, order) in cores.iter_mut().zip(&orders) {
+/// Sends each command through a different shard before reading any reply.
+fn at_once(conns: &mut [Conn], commands: [Vec<String>; 2]) {
+    for (core, order) in conns.iter_mut().zip(&commands) {
         core.send(order).unwrap();
     }
-    for core in &mut cores[..orders.len()] {
+    for core in &mut conns[..commands.len()] {
         assert_eq!(core.read().unwrap(), ok());
     }
 }
@@ -205,7 +205,7 @@ fn bind_changes_between_all_addresses_and_one() {
     assert_eq!(conn.cmd("PING"), pong(), "connections stay");
 }
 
-/// Cores share their port, so the kernel would let another node of the same user share it, too.
+/// Shards share their port, so the kernel would also let another node of the same user share it.
 #[test]
 fn an_address_of_another_node_is_refused() {
     let server = Server::basalt(&["--shards", "2"]);
@@ -229,7 +229,7 @@ fn an_address_of_another_node_is_refused() {
 
 #[test]
 fn nobody_is_turned_away_while_an_address_is_added() {
-    /// Clients at most, should the test fail before it can end them.
+    /// Bounds the number of clients, in case the test fails before it stops them.
     const MOST: usize = 10_000;
     let server = Server::basalt(&["--shards", "2"]);
     let done = AtomicBool::new(false);
@@ -247,10 +247,10 @@ fn nobody_is_turned_away_while_an_address_is_added() {
     });
 }
 
-/// Directives that are there to keep clients, or their writes, out.
+/// Directives whose purpose is to refuse clients or their writes.
 const KEEPS_OUT: [&str; 5] = ["port", "maxclients", "maxmemory", "min-replicas-to-write", "timeout"];
 
-/// Whatever number a directive accepts, the node goes on serving.
+/// The node keeps serving with any number that a directive accepts.
 #[test]
 fn no_accepted_number_breaks_the_node() {
     let mut server = Server::basalt(&["--shards", "2"]);

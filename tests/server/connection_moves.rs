@@ -1,4 +1,5 @@
-//! Connections change their core all the time: they notice nothing, and escape nothing.
+//! Moves connections between shards constantly. Clients must not notice, and must not escape commands such as CLIENT
+//! KILL.
 
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use crate::common::conn::{encode, encode_into};
 use crate::common::{Conn, Launch, Rng, Server, info_number, line_field, ok, pong, seed, wait_until};
 
 const DRIVERS: [&str; 2] = ["auto", "epoll"];
-/// Moves that a client has to see of itself.
+/// Number of moves that each client must observe.
 const MOVES: usize = 8;
 
 fn start(driver: &str) -> Server {
@@ -15,7 +16,7 @@ fn start(driver: &str) -> Server {
     Launch::basalt().args(&args).with_unix_socket().start()
 }
 
-/// Uses one connection, which is there before `work` begins.
+/// Moves connections around while `work` runs. It uses one connection, opened before `work` starts.
 pub fn while_shuffling(server: &Server, work: impl FnOnce() + Send) {
     let mut shuffler = server.conn();
     shuffler.ok("PING");
@@ -32,7 +33,7 @@ fn field(line: &str, name: &str) -> String {
     line_field(line.trim_end(), name).unwrap_or_else(|| panic!("no {name} in {line}")).to_owned()
 }
 
-/// Repeats `step` until the connection has been found on another core [`MOVES`] times.
+/// Repeats `step` until the connection has been seen on a different shard [`MOVES`] times.
 fn across_moves(conn: &mut Conn, mut step: impl FnMut(&mut Conn)) {
     let mut last = field(&conn.cmd("CLIENT INFO").text(), "shard");
     for _ in 0..MOVES {
@@ -44,7 +45,7 @@ fn across_moves(conn: &mut Conn, mut step: impl FnMut(&mut Conn)) {
     }
 }
 
-/// Pipelines with muted commands, commands over several cores, a transaction and a large value, sent in pieces.
+/// Sends fragmented pipelines with muted commands, multi-shard commands, a transaction and a large value.
 pub fn run_pipelines(conn: &mut Conn, name: &str) {
     let mut rng = Rng::new(seed());
     let value = rng.bytes(300_000);

@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 const MIB: u64 = 1024 * 1024;
 
-/// Output that a client comes to which does not read. At 64 MiB nothing is added, and the kernel still takes a few megabytes of it.
+/// Output that a non-reading client is sure to accumulate. Output stops growing at 64 MiB, of which the kernel buffers
+/// a few megabytes.
 const NEAR_THE_BOUND: u64 = 50 * MIB;
 
 fn pong() -> Reply {
     Reply::Simple(b"PONG".to_vec())
 }
 
-/// The line of CLIENT LIST of a client, if it is there.
+/// Returns a client's line in CLIENT LIST, if it is connected.
 fn client_line(conn: &mut Conn, id: i64) -> Option<String> {
     let list = conn.cmd("CLIENT LIST").text();
     list.lines().find(|line| line.starts_with(&format!("id={id} "))).map(str::to_owned)
@@ -24,7 +25,7 @@ fn output_bytes(conn: &mut Conn, id: i64) -> u64 {
     client_line(conn, id).and_then(|line| line_field(&line, "omem")?.parse().ok()).unwrap_or(0)
 }
 
-/// A client with much more to read than the kernel buffers, and its id.
+/// Returns a client with far more unread output than the kernel buffers, and its ID.
 fn slow_reader(server: &Server, key: &str, replies: usize) -> (Conn, i64) {
     let mut slow = server.conn();
     let id = slow.cmd("CLIENT ID").int();
@@ -46,7 +47,7 @@ fn output_above_the_soft_limit_is_tolerated_for_its_time() {
         assert_eq!(info_number(&mut conn, "client_output_buffer_limit_disconnections"), 1);
     }
     assert!(slow.read_to_end().unwrap().len() < 30_000_000);
-    // One that reads on gets below the limit in time, and stays.
+    // A client that keeps reading gets below the limit in time, and stays connected.
     let (mut reader, id) = slow_reader(&server, "k", 300);
     for _ in 0..280 {
         assert_eq!(reader.read().unwrap().bytes().len(), 100_000);
@@ -60,7 +61,8 @@ fn output_above_the_soft_limit_is_tolerated_for_its_time() {
     assert_eq!(reader.cmd("PING"), pong());
 }
 
-/// With no limit set, output stops growing by itself: further commands wait in the socket until the client reads.
+/// Without a configured limit, backpressure bounds the output: further commands wait in the socket until the client
+/// reads.
 #[test]
 fn output_without_a_limit_is_bounded_all_the_same() {
     const REPLIES: usize = 80_000;
@@ -104,18 +106,20 @@ fn output_without_a_limit_is_bounded_all_the_same() {
     }
 }
 
-/// Hundreds of commands are with other cores before the first answer shows how large they are. They wait there until the client reads.
+/// Hundreds of commands are in flight to other shards before the first reply reveals their size. They wait there until
+/// the client reads.
 #[test]
 fn commands_under_way_to_other_cores_wait_for_a_client_that_does_not_read() {
     const REQUESTS: usize = 800;
     const CLIENTS: usize = 3;
     let mut server = Server::basalt(&["--shards", "3"]);
-    if !server.is_basalt_or_say("commands on their way between cores") {
+    if !server.is_basalt_or_say("commands in flight between shards") {
         return;
     }
     let mut conn = server.conn();
     let element = "v".repeat(1000);
-    // Lists of about a megabyte, each of another length: all on one core, where most of the clients are not, and on all cores.
+    // Lists of about a megabyte, with distinct lengths. First all are on one shard, remote for most clients, then on
+    // all shards.
     for name in ["{one}", "all:"] {
         for list in 0..9 {
             conn.argv(&[&["RPUSH", &format!("{name}{list}")][..], &vec![element.as_str(); 1000 + list]].concat());
@@ -138,7 +142,7 @@ fn commands_under_way_to_other_cores_wait_for_a_client_that_does_not_read() {
         }
         let held = (server.peak_rss() - before) / MIB;
         assert!(held < 300 * CLIENTS as u64, "{held} MiB held for clients that do not read");
-        // One goes, the others read on.
+        // One client disconnects, and the others read everything.
         clients.pop().expect("a client").reset();
         for client in &mut clients {
             for i in 0..REQUESTS {
@@ -150,7 +154,8 @@ fn commands_under_way_to_other_cores_wait_for_a_client_that_does_not_read() {
     server.assert_healthy();
 }
 
-/// A short list can name a long value a million times. To look at it each time would take minutes, of which the reply has no more.
+/// A short list can refer to a long value a million times. Fetching it each time would take minutes, although the reply
+/// is already over its limit.
 #[test]
 fn a_sort_ends_where_its_reply_has_no_more_room() {
     for shards in ["1", "2"] {
@@ -164,7 +169,8 @@ fn a_sort_ends_where_its_reply_has_no_more_room() {
     }
 }
 
-/// With a few bytes a name, a command can ask for the same kilobytes again and again. It is stopped at the limit, not looked at when all is written.
+/// A small command can request the same large value many times. The output limit is enforced while the reply is built,
+/// not afterwards.
 #[test]
 fn one_reply_takes_no_more_than_may_wait_for_its_client() {
     const NAMES: usize = 40_000;
@@ -173,7 +179,7 @@ fn one_reply_takes_no_more_than_may_wait_for_its_client() {
             Server::basalt(&["--shards", shards, "--client-output-buffer-limit", "normal 8mb 0 0", "--save", ""]);
         let mut conn = server.conn();
         let value = "v".repeat(16_000);
-        // On either core, and over both.
+        // On either shard, and across both.
         for key in ["a", "b", "c", "d"] {
             conn.argv(&["SET", key, &value]);
             conn.argv(&["HSET", &format!("hash:{key}"), "f", &value]);
@@ -203,12 +209,13 @@ fn one_reply_takes_no_more_than_may_wait_for_its_client() {
             block.argv(&words);
             block.ok("INCR {a}blocks");
             block.send(&["EXEC"]).unwrap();
-            // One that fetches keys from another core takes several ticks, and what fits has left by then.
+            // A block that fetches keys from another shard takes several ticks, so part of its reply has been sent by
+            // then.
             block.read_to_end().unwrap();
         }
         let blocks = requests.len().to_string();
         wait_until("all blocks have run", || conn.cmd("GET {a}blocks").text() == blocks);
-        // Who does not want the reply may have it made.
+        // With its reply suppressed, the command is allowed to run.
         conn.send(&["CLIENT", "REPLY", "SKIP"]).unwrap();
         conn.send(&requests[0].split(' ').collect::<Vec<_>>()).unwrap();
         assert_eq!(conn.cmd("PING"), pong());
@@ -220,7 +227,7 @@ fn one_reply_takes_no_more_than_may_wait_for_its_client() {
     }
 }
 
-/// What the elements are sorted by is kept once, however often a list has the element that it belongs to.
+/// A sort key is stored once, however often its element occurs in the list.
 #[test]
 fn sorting_by_one_large_value() {
     for shards in ["1", "2"] {
@@ -236,14 +243,15 @@ fn sorting_by_one_large_value() {
     }
 }
 
-/// A large value is sent from an allocation of its own. One that is made for a reply, as DUMP does, takes memory all the same.
+/// A large value is sent from its own allocation. If it is built for the reply, as by DUMP, it must count as output
+/// memory.
 #[test]
 fn values_made_for_a_reply_count_as_its_bytes_do() {
     const VALUE_BYTES: usize = 1 << 20;
     for (limit, held_mib) in [("normal 0 0 0", 350), ("normal 8mb 0 0", 80)] {
         let server =
             Server::basalt(&["--shards", "1", "--client-output-buffer-limit", limit, "--rdbcompression", "no"]);
-        if !server.is_basalt_or_say("bounding what waits for a client that does not read") {
+        if !server.is_basalt_or_say("bounding the output of a client that does not read") {
             return;
         }
         let mut conn = server.conn();
@@ -268,7 +276,7 @@ fn values_made_for_a_reply_count_as_its_bytes_do() {
     }
 }
 
-/// Random elements with repetition are more than any memory holds if a client asks for that: they are made as they are read.
+/// Random elements with repetition can exceed any memory, so they are generated as the client reads them.
 #[test]
 fn an_endless_reply_costs_what_is_read_of_it() {
     const ENDLESS: [&str; 3] = [
@@ -297,9 +305,9 @@ fn an_endless_reply_costs_what_is_read_of_it() {
         for (_, id) in &clients {
             wait_until("its reply has begun", || output_bytes(&mut conn, *id) > 0);
         }
-        // Nobody reads: nothing is made, and the node is at rest between the commands of others.
+        // While no client reads, nothing is generated and the node is idle.
         let mut used = server.cpu();
-        wait_until("the processors are left alone", || {
+        wait_until("the node is idle", || {
             let start = Instant::now();
             while start.elapsed() < Duration::from_millis(200) {
                 std::thread::sleep(Duration::from_millis(20));
@@ -310,8 +318,8 @@ fn an_endless_reply_costs_what_is_read_of_it() {
             spent < Duration::from_millis(100)
         });
         let held = server.rss().saturating_sub(before);
-        assert!(held < 128 * MIB, "{} MiB held for replies that nobody reads", held / MIB);
-        // Some read for a while, and hold no more for that.
+        assert!(held < 128 * MIB, "{} MiB held for unread replies", held / MIB);
+        // Reading for a while does not increase a client's memory.
         for (client, _) in clients.iter_mut().take(3) {
             let mut read = 0;
             while read < 8 << 20 {
@@ -321,7 +329,7 @@ fn an_endless_reply_costs_what_is_read_of_it() {
         }
         let held = server.rss().saturating_sub(before);
         assert!(held < 128 * MIB, "{} MiB held for replies that are read", held / MIB);
-        // They leave in every way there is.
+        // The clients disconnect in every possible way.
         for (i, (client, id)) in clients.into_iter().enumerate() {
             match i % 3 {
                 0 => client.reset(),
@@ -330,8 +338,8 @@ fn an_endless_reply_costs_what_is_read_of_it() {
             }
         }
         wait_until("they are gone", || info_number(&mut conn, "connected_clients") == 1);
-        wait_until("what they held is given back", || info_number(&mut conn, "used_memory") < used_before + 2 * MIB);
-        // A finite one is answered whole, and what was asked behind it after that; in a block, too, and from the other core.
+        wait_until("their memory is released", || info_number(&mut conn, "used_memory") < used_before + 2 * MIB);
+        // A finite reply is sent completely before later replies, also in a block and from the other shard.
         for line in ["SRANDMEMBER s -5000", "HRANDFIELD h -5000", "ZRANDMEMBER z -5000"] {
             conn.send_raw(format!("{line}\r\nPING\r\nMULTI\r\n{line}\r\nPING\r\nEXEC\r\nPING\r\n").as_bytes()).unwrap();
             assert_eq!(conn.read().unwrap().items().len(), 5000, "{line}");
@@ -347,7 +355,7 @@ fn an_endless_reply_costs_what_is_read_of_it() {
     }
 }
 
-/// What one read brings can ask for any amount of output: the bound holds within it.
+/// The input of a single read can produce any amount of output, so the bound must hold within it.
 #[test]
 fn a_pipeline_of_large_replies_waits_for_its_reader() {
     const REPLIES: usize = 60;
@@ -387,7 +395,7 @@ fn clients_are_killed_while_a_send_is_in_flight() {
         conn.argv(&["SET", "k", &"v".repeat(2_000_000)]);
         let (mut slow, id) = slow_reader(&server, "k", 50);
         wait_until("its output waits", || output_bytes(&mut conn, id) > MIB);
-        // The value goes while the kernel still sends from it.
+        // Delete the value while the kernel is still sending from it.
         if round % 2 == 0 {
             conn.ok("DEL k");
         }
@@ -413,7 +421,7 @@ fn a_client_may_end_its_side_and_still_read() {
             encode_into(&mut pipeline, &["GET", &format!("key:{i}")]);
         }
         encode_into(&mut pipeline, &["DBSIZE"]);
-        // The beginning of a command that never comes.
+        // An incomplete command.
         pipeline.extend_from_slice(b"*2\r\n$3\r\nGE");
         let mut conn = server.conn();
         let mut writer = conn.writer();
@@ -429,7 +437,7 @@ fn a_client_may_end_its_side_and_still_read() {
     }
 }
 
-/// Values around the sizes at which they are received and sent another way, cut anywhere.
+/// Sends values near the sizes at which the I/O path changes, split at random points.
 #[test]
 fn values_of_every_boundary_cut_anywhere() {
     const SIZES: [usize; 14] =
@@ -469,7 +477,7 @@ fn values_of_every_boundary_cut_anywhere() {
     }
 }
 
-/// Out of descriptors, a node goes on with the clients it has, and takes others as soon as it can.
+/// Without free descriptors, a node keeps serving its clients, and accepts new ones as soon as it can.
 #[test]
 fn out_of_descriptors() {
     for shards in ["1", "2"] {
@@ -478,18 +486,18 @@ fn out_of_descriptors() {
         assert_eq!(conn.cmd("PING"), pong());
         let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() as u64;
         proc::limit_open_files(server.pid(), open + 5);
-        // An accept has the limit of the moment when it was armed.
+        // An accept uses the limit that was in force when it was armed.
         let port = crate::common::free_port();
         conn.ok(&format!("CONFIG SET port {port}"));
         let mut others: Vec<Conn> = (0..20).map(|_| Conn::open(port)).collect();
         others.iter_mut().for_each(|other| other.send(&["PING"]).unwrap());
-        wait_until("the log tells of it", || server.log().contains("Too many open files"));
+        wait_until("the log reports it", || server.log().contains("Too many open files"));
         assert_eq!(conn.cmd("PING"), pong(), "a client that is in is served");
-        // It tries again at a pace, not in a loop.
+        // The node retries at intervals, without spinning.
         let (start, cpu) = (Instant::now(), server.cpu());
         wait_until("a while has passed", || start.elapsed() > Duration::from_secs(1));
         let used = server.cpu().since(cpu).total;
-        assert!(used < start.elapsed() / 4, "{used:?} of processor time in {:?}", start.elapsed());
+        assert!(used < start.elapsed() / 4, "{used:?} of CPU time in {:?}", start.elapsed());
         proc::limit_open_files(server.pid(), 1000);
         for other in &mut others {
             assert_eq!(other.read().unwrap(), pong());
@@ -531,7 +539,7 @@ fn whoever_waits_is_counted() {
     let mut reader = server.conn();
     reader.send(&["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "s", ">"]).unwrap();
     wait_until("it waits", || info_number(&mut conn, "blocked_clients") == 1);
-    wait_until("the key's core knows", || info_number(&mut conn, "total_blocking_keys_on_nokey") == 1);
+    wait_until("the key's shard knows", || info_number(&mut conn, "total_blocking_keys_on_nokey") == 1);
     conn.cmd("CLIENT PAUSE 100000 WRITE");
     let mut writer = server.conn();
     writer.send(&["SET", "k", "v"]).unwrap();
@@ -542,7 +550,7 @@ fn whoever_waits_is_counted() {
     assert!(info_number(&mut conn, "eventloop_duration_sum") > 0);
 }
 
-/// The whole server stops, not one core after the other.
+/// The whole server sleeps at once, not one shard after another.
 #[test]
 fn debug_sleep_stops_all_cores_at_once() {
     const PAUSE: Duration = Duration::from_millis(500);
@@ -551,7 +559,7 @@ fn debug_sleep_stops_all_cores_at_once() {
     let shard = own(&mut sleeper, "shard");
     let mut others: Vec<Conn> = (0..10).map(|_| server.conn()).collect();
     let other = others.iter_mut().find_map(|other| (own(other, "shard") != shard).then_some(other));
-    let other = other.expect("a client of the other core");
+    let other = other.expect("a client of the other shard");
     let began = Instant::now();
     sleeper.send(&["DEBUG", "SLEEP", "0.5"]).unwrap();
     let stopped = loop {
@@ -561,7 +569,7 @@ fn debug_sleep_stops_all_cores_at_once() {
             break asked;
         }
     };
-    assert!(stopped < began + PAUSE, "it answered until the first core was awake again");
+    assert!(stopped < began + PAUSE, "it answered until the first shard was awake again");
     assert_eq!(sleeper.read().unwrap().text(), "OK");
 }
 

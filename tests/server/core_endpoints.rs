@@ -1,6 +1,7 @@
-//! Core endpoints: every core is a cluster node to a stock cluster client, and any core still answers for any key.
+//! `core-endpoints`: every shard appears as a cluster node to a stock cluster client, and any shard still answers for
+//! any key.
 //!
-//! Where a redis-server plays Basalt it runs as a cluster of one node, which has the same shapes.
+//! A redis-server that stands in for Basalt runs as a cluster of one node, whose replies have the same shapes.
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::{Flavour, Launch, Server, free_port, on_path, shard_of, slot_of, wait_until};
@@ -9,7 +10,7 @@ use std::process::Command;
 
 const SLOTS: usize = 16384;
 
-/// A node whose cores have endpoints, and how many there are.
+/// A node with per-shard endpoints, and their ports.
 struct Node {
     server: Server,
     ports: Vec<u16>,
@@ -62,7 +63,7 @@ fn cluster_slots_gives_each_core_its_range() {
                     *slot = owner[1].int() as u16;
                 }
             }
-            assert_eq!(ids.len(), node.ports.len(), "an id a core: {ids:?}");
+            assert_eq!(ids.len(), node.ports.len(), "one ID per shard: {ids:?}");
             for (slot, &owner) in owners.iter().enumerate() {
                 assert_eq!(owner, node.ports[(slot * node.ports.len()) >> 14], "slot {slot}");
             }
@@ -88,7 +89,7 @@ fn cluster_shards_tells_the_same() {
             assert_eq!(nodes[0].get("role").unwrap().text(), "master");
             assert_eq!(nodes[0].get("health").unwrap().text(), "online");
             assert!(nodes[0].get("replication-offset").unwrap().int() >= 0);
-            let index = node.ports.iter().position(|&p| p == port).expect("a port of a core");
+            let index = node.ports.iter().position(|&p| p == port).expect("a shard's port");
             let count = node.ports.len();
             let first = (index * SLOTS).div_ceil(count) as i64;
             let last = ((index + 1) * SLOTS).div_ceil(count) as i64 - 1;
@@ -117,7 +118,7 @@ fn cluster_nodes_has_a_line_a_core_and_knows_itself() {
             assert!(bus.split(',').next().unwrap().parse::<u16>().is_ok(), "{line}");
             let line_port: u16 = address.strip_prefix("127.0.0.1:").expect("the node's address").parse().unwrap();
             let myself = fields[2].split(',').any(|flag| flag == "myself");
-            assert_eq!(myself, line_port == port, "only the asked core is itself: {text}");
+            assert_eq!(myself, line_port == port, "only the queried shard is myself: {text}");
             assert_eq!(myself, fields[0] == id, "{text}");
             assert!(fields[2].split(',').any(|flag| flag == "master"), "{line}");
             assert_eq!((fields[3], fields[7]), ("-", "connected"), "{line}");
@@ -255,7 +256,7 @@ fn redis_benchmark_in_cluster_mode() {
     node.server.assert_healthy();
 }
 
-/// A stock cluster client learns of all cores from one of them and sends each key to its owner.
+/// A stock cluster client discovers all shards from one endpoint and sends each key to its owner.
 #[test]
 fn a_cluster_client_of_the_field() {
     use redis::cluster::ClusterClient;
@@ -270,7 +271,7 @@ fn a_cluster_client_of_the_field() {
         let value: i64 = redis::cmd("GET").arg(format!("key:{i}")).query(&mut conn).unwrap();
         assert_eq!(value, i);
     }
-    // Whose connections they were: each core saw SETs only of its own keys, had any core been asked for the others'.
+    // Check that the keys used above cover every endpoint.
     let mut owners = BTreeSet::new();
     for i in 0..500 {
         owners.insert(node.owner(format!("key:{i}").as_bytes()));

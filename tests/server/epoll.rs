@@ -1,4 +1,5 @@
-//! The epoll driver: what it must do as io_uring does. `BASALT_TEST_IO_DRIVER=epoll` lets any other suite run on it as well.
+//! Checks that the epoll driver behaves like the io_uring one. `BASALT_TEST_IO_DRIVER=epoll` runs any other suite on it
+//! too.
 
 use crate::common::conn::{Conn, Reply, encode, encode_into};
 use crate::common::{
@@ -12,7 +13,7 @@ fn launch(shards: &str) -> Launch {
     Launch::basalt().args(&EPOLL).args(&["--shards", shards])
 }
 
-/// A server on epoll; `None`, and a word about it, when a redis-server plays Basalt.
+/// Starts a server on epoll. Returns `None`, with a message, if a redis-server stands in for Basalt.
 fn server(shards: &str) -> Option<Server> {
     let server = launch(shards).start();
     server.is_basalt_or_say("a choice of drivers").then_some(server)
@@ -28,7 +29,8 @@ fn info_and_log_name_it() {
     assert_eq!(log.lines().filter(|line| line.contains("I/O driver: epoll")).count(), 1, "{log}");
 }
 
-/// Each size a few times, whole and cut at random; some are received straight into their place, some are sent in many parts.
+/// Sends each size a few times, whole and fragmented. Some values are received in place, and some are sent in many
+/// parts.
 #[test]
 fn values_of_every_size() {
     let Some(mut server) = server("2") else { return };
@@ -44,7 +46,7 @@ fn values_of_every_size() {
             conn.send_raw(&request[..cut]).expect("the server reads");
             conn.send_raw(&request[cut..]).expect("the server reads");
             assert_eq!((conn.read().unwrap(), conn.read().unwrap()), (ok(), pong()));
-            // Read by a client that first only asks, so that the server meets a full socket.
+            // The reader sends all its requests before reading, so that the server hits a full socket.
             let mut reader = server.conn();
             reader.send_raw(&encode(&["GET", &format!("k:{round}")]).repeat(3)).unwrap();
             for _ in 0..3 {
@@ -55,7 +57,7 @@ fn values_of_every_size() {
     server.assert_healthy();
 }
 
-/// Pipelines longer than the buffer of a receive, from several clients at once, to keys of both cores.
+/// Several clients send pipelines longer than a receive buffer, with keys on both shards.
 #[test]
 fn pipelines_keep_their_order() {
     const CLIENTS: usize = 20;
@@ -82,7 +84,7 @@ fn pipelines_keep_their_order() {
     clients.into_iter().for_each(|client| client.join().expect("replies in order"));
 }
 
-/// A client that sends its last words and ends its side at once: the end comes with the bytes, as one event.
+/// A client half-closes right after its last request, so the data and the EOF arrive as one event.
 #[test]
 fn last_words_are_answered() {
     let Some(server) = server("1") else { return };
@@ -106,7 +108,7 @@ fn blocked_clients_that_hang_up() {
         waiting.iter_mut().for_each(|conn| conn.send(&["BLPOP", &key, "0"]).unwrap());
         wait_until("all wait", || info_number(&mut admin, "blocked_clients") == 4);
         let mut last = waiting.pop().expect("four");
-        // One ends in order, one by a reset, one while more of it is to be read.
+        // One client closes normally, one resets, and one closes with unread input pending.
         waiting.pop().expect("three").reset();
         waiting[0].send(&["PING"]).unwrap();
         drop(waiting);
@@ -116,7 +118,7 @@ fn blocked_clients_that_hang_up() {
     }
 }
 
-/// What is answered while an earlier reply waits for room follows it at once, and not when the server next has something else to do.
+/// A reply queued while an earlier one waits for socket space follows it immediately, not at the server's next wake-up.
 #[test]
 fn a_reply_behind_one_that_waits_for_its_reader() {
     const ROUNDS: u32 = 20;
@@ -126,7 +128,7 @@ fn a_reply_behind_one_that_waits_for_its_reader() {
         return;
     }
     let mut conn = Conn::open_unix(&server.unix_socket()).unwrap();
-    // More than the socket takes at once.
+    // More than the socket buffer holds.
     assert_eq!(conn.argv(&["SET", "large", &"v".repeat(300_000)]), ok());
     let mut reading = Duration::ZERO;
     for _ in 0..ROUNDS {
@@ -139,7 +141,7 @@ fn a_reply_behind_one_that_waits_for_its_reader() {
         assert_eq!(conn.read().unwrap(), pong());
         reading += began.elapsed();
     }
-    // An idle server has something to do ten times a second.
+    // An idle server wakes up ten times per second.
     assert!(reading < ROUNDS * Duration::from_millis(20), "{reading:?}");
 }
 
@@ -152,7 +154,7 @@ fn a_unix_socket() {
     let value = "v".repeat(3_000_000);
     let mut conn = Conn::open_unix(&server.unix_socket()).unwrap();
     assert_eq!(conn.argv(&["SET", "large", &value]), ok());
-    // More than the socket takes at once, twice: that the reader is slow is over in between.
+    // Overflow the socket buffer twice, so that backpressure starts and ends in between.
     for _ in 0..2 {
         conn.send_raw(&encode(&["GET", "large"]).repeat(5)).unwrap();
         for _ in 0..5 {
@@ -162,7 +164,7 @@ fn a_unix_socket() {
     }
 }
 
-/// A link with each driver at each end, by a snapshot and then by the stream.
+/// Replicates with each driver at each end, first by snapshot and then by stream.
 #[test]
 fn replication_links() {
     for drivers in [["epoll", "epoll"], ["epoll", "auto"], ["auto", "epoll"]] {
@@ -190,7 +192,7 @@ fn replication_links() {
     }
 }
 
-/// A reader that is slow costs no processor time while it does not read, nor does an idle node.
+/// A node uses no CPU time while it is idle or waiting for a slow reader.
 #[test]
 fn it_sleeps_while_nothing_can_go_on() {
     const WATCHED: Duration = Duration::from_secs(1);
@@ -207,8 +209,8 @@ fn it_sleeps_while_nothing_can_go_on() {
     let (cpu, switches) = (server.cpu(), proc::voluntary_switches(server.pid()));
     std::thread::sleep(WATCHED);
     let (cpu, switches) = (server.cpu().since(cpu), proc::voluntary_switches(server.pid()) - switches);
-    println!("in {WATCHED:?}: {:?} of processor time, {switches} wake-ups", cpu.total);
-    assert!(switches < 1000 && cpu.total < WATCHED / 4, "{switches} wake-ups, {:?} of processor time", cpu.total);
+    println!("in {WATCHED:?}: {:?} of CPU time, {switches} wake-ups", cpu.total);
+    assert!(switches < 1000 && cpu.total < WATCHED / 4, "{switches} wake-ups, {:?} of CPU time", cpu.total);
     for _ in 0..20 {
         assert_eq!(slow.read().unwrap().bytes().len(), 1_000_000);
     }

@@ -1,4 +1,4 @@
-//! What the executors ask of the kernel with io_uring, and how a node serves on when the kernel refuses it.
+//! Tests the executors' io_uring resources, and that a node keeps serving when the kernel refuses them.
 
 use std::{fs, io};
 
@@ -34,7 +34,7 @@ fn grow(conn: &mut Conn, shards: u64) {
 fn added_shards_run_on_glommio() {
     let Some(server) = start(with_shards("1")) else { return };
     let mut conn = server.conn();
-    // Three rings of glommio's and one of ours.
+    // Each executor has three glommio rings and one of Basalt's.
     assert_eq!(rings(&server), 2 * 4);
     grow(&mut conn, 3);
     wait_until("each executor has four rings", || rings(&server) == 4 * 4);
@@ -49,7 +49,8 @@ fn an_idle_node_is_not_counted_as_iowait() {
         println!("skipped: this kernel lacks IORING_ENTER_NO_IOWAIT");
         return;
     }
-    // The number of the system call in which a thread sleeps, then its arguments. The fourth has the flags.
+    // The file has the number of the system call in which the thread sleeps, then its arguments. The fourth is the
+    // flags.
     let flags_of_sleep = |task: fs::DirEntry| {
         let call = fs::read_to_string(task.path().join("syscall")).ok()?;
         let words: Vec<&str> = call.split(' ').collect();
@@ -68,8 +69,8 @@ fn an_idle_node_is_not_counted_as_iowait() {
     assert!(sleeps.iter().all(|flags| flags & flag != 0), "{sleeps:?}");
 }
 
-/// The limit of threads counts per user and spares root. So the node gets a real user of its own, and loses the
-/// capabilities that lift the limit.
+/// Limits the node's thread count. The limit is per user and exempts root, so the node gets its own real user ID and
+/// loses the capabilities that lift the limit.
 fn limit_threads<const LIMIT: u64>() -> io::Result<()> {
     const CAP_SYS_ADMIN: libc::c_ulong = 21;
     const CAP_SYS_RESOURCE: libc::c_ulong = 24;

@@ -1,4 +1,4 @@
-//! `basalt --join` and `basalt --hand-over`.
+//! Tests `basalt --join` and `basalt --hand-over`.
 
 use crate::common::node::{Info, Kind, Node};
 use crate::common::sentinels::{NEVER_DOWN_MS, Sentinels};
@@ -18,7 +18,7 @@ fn tool(name: &str, node: u16, sentinels: &[u16]) -> Launch {
     Launch::basalt().bare().port(node).args(&[name, "group", "--node", &address(&node), "--sentinels", &sentinels])
 }
 
-/// The state of a node that has just joined.
+/// Starts a node with `--join` and returns its INFO.
 fn joined(node: u16, sentinels: &[u16]) -> Info {
     let launch = tool("--join", node, sentinels);
     let dir = launch.dir().display().to_string();
@@ -51,7 +51,7 @@ fn a_primary_hands_over_and_a_killed_one_waits_for_its_successor() {
     sentinels.wait_for(&first, &[&second]);
     let ports = [sentinels.0[0].port];
 
-    // The second time it is a replica, and nothing happens.
+    // The second time, the node is already a replica and nothing happens.
     for _ in 0..2 {
         let (status, output) = tool("--hand-over", first.port, &ports).run();
         assert!(status.success(), "{output}");

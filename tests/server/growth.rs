@@ -1,4 +1,4 @@
-//! `CONFIG SET shards` beyond the number at the start: the new shards are like the old ones to every client.
+//! Raises the shard count at run time with `CONFIG SET shards`. New shards must behave like old ones for every client.
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ fn start(shards: &str, args: &[&str]) -> Server {
     Server::basalt(&[&["--shards", shards, "--shards-balance", "no", "--enable-debug-command", "yes"], args].concat())
 }
 
-/// Waits until so many shards have equal shares of the slots.
+/// Waits until `shards` shards have equal shares of the slots.
 #[track_caller]
 fn wait_for_shards(conn: &mut Conn, shards: usize) {
     let last = format!("{}-16383={}", (16384 * (shards - 1)).div_ceil(shards), shards - 1);
@@ -31,7 +31,7 @@ fn key_on(shard: usize, shards: usize) -> String {
     (0..).map(|n| format!("k{n}")).find(|key| shard_of(key.as_bytes(), shards) == shard).unwrap()
 }
 
-/// A connection that a shard serves, whose first command is `first`.
+/// Opens a connection that `shard` serves, with `first` as its first command.
 fn conn_on(server: &Server, shard: usize, first: &str) -> Conn {
     // New connections go to the shard with the fewest.
     let (mut others, shard) = (Vec::new(), shard.to_string());
@@ -151,7 +151,7 @@ fn a_primary_and_its_replica_grow_under_writes() {
     assert_eq!(info_number(&mut conn, "sync_full"), 1);
     assert!(conn_on(&replica, 4, "PING").cmd("SET a b").text().starts_with("READONLY"));
 
-    // A snapshot of all shards, into all shards.
+    // Do a full sync from all shards into all shards.
     following.ok("REPLICAOF NO ONE");
     following.ok("FLUSHALL");
     following.ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
@@ -191,7 +191,7 @@ fn a_node_that_cannot_start_more_executors_serves_on() {
     let mut server = start("1", &[]);
     let mut conn = server.conn();
     let clients: Vec<Conn> = (0..150).map(|_| conn_on(&server, 0, "PING")).collect();
-    // The limit is enough for that many, but those that are there have used it up.
+    // The limit would allow this many shards, but existing connections have used it up.
     conn.ok("CONFIG SET maxclients 1");
     proc::limit_open_files(server.pid(), 180);
     let refused = conn.cmd("CONFIG SET shards 16").text();
@@ -213,7 +213,7 @@ fn a_new_shard_has_its_endpoint_or_is_refused() {
     assert!(refused.contains("argument 'shards'") && refused.contains(&(port + 3).to_string()), "{refused}");
     assert_eq!(config(&mut conn, "shards"), "1");
     drop(taken);
-    // Taken again between the command and the join.
+    // The port is taken again between the command and the shard's join.
     conn.ok("CLIENT PAUSE 600000 WRITE");
     conn.ok("CONFIG SET shards 3");
     let taken = TcpListener::bind(("127.0.0.1", port + 3)).unwrap();

@@ -1,4 +1,4 @@
-//! What tells a service manager or a container engine how a node is.
+//! Health reporting to service managers and container engines.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::common::server::basalt_binary;
 use crate::common::{Kind, Launch, Node, PATIENCE, Server, free_port, wait_until};
 
-/// The reason of a check that fails.
+/// Runs `--healthcheck`. Returns the reason if it fails.
 pub fn check(port: u16, words: &str) -> Result<(), String> {
     let mut command = Command::new(basalt_binary());
     command.args(["--healthcheck", "-p", &port.to_string()]).args(words.split_whitespace()).env_remove("REDISCLI_AUTH");

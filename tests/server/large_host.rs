@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::common::{Conn, Launch, Server, info_field, info_number, wait_until};
 
-/// The goal of 48 MiB, less 9 for the pages of the program and its libraries in a release build, plus 4 for the larger
+/// The target of 48 MiB, minus 9 MiB for the program and its libraries in a release build, plus 4 MiB for the larger
 /// stacks of a debug build.
 const EMPTY_NODE_BYTES: u64 = if cfg!(debug_assertions) { 43 << 20 } else { 39 << 20 };
 
@@ -14,7 +14,7 @@ fn start(args: &[&str]) -> Server {
     Launch::basalt().args(&common).args(args).start()
 }
 
-/// The sum of a field of `smaps` over all mappings but those of files, in bytes. The rings of io_uring are included.
+/// Returns the sum of an `smaps` field, in bytes, over all non-file mappings and the io_uring rings.
 fn mapped_bytes(server: &Server, field: &str) -> u64 {
     let (mut is_file, mut kib) = (false, 0);
     for line in fs::read_to_string(format!("/proc/{}/smaps", server.pid())).unwrap().lines() {

@@ -1,4 +1,5 @@
-//! A node as its operator and its clients meet it: starting and ending, configuration, connections, the wire, sessions, tools and drivers.
+//! Tests of a single node: start-up and shutdown, configuration, connections, the wire protocol, sessions, tools and
+//! drivers.
 
 #[path = "../common/mod.rs"]
 mod common;

@@ -1,4 +1,5 @@
-//! `metrics-port`: what `/metrics` says, who may ask, and hostile HTTP. tests/deploy/monitoring.py adds a real Prometheus.
+//! `metrics-port`: the contents of `/metrics`, access control, and hostile HTTP. tests/deploy/monitoring.py adds a real
+//! Prometheus.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -110,7 +111,7 @@ fn a_node_without_password_resists_dns_rebinding() {
     for host in ["localhost:1", "127.0.0.1", "[::1]:9121"] {
         assert_eq!(status(&get(&server, "/metrics", &format!("Host: {host}\r\n"))), "200", "{host}");
     }
-    // A page can send credentials, and a user without password takes any.
+    // A web page can send credentials, and a user without a password accepts any.
     let headers = format!("Host: localhost.example.org\r\n{}", basic("default:secret"));
     let statuses = || ["/metrics", "/"].map(|path| status(&get(&server, path, &headers)).to_owned());
     assert_eq!(statuses(), ["401", "401"]);
@@ -193,7 +194,7 @@ fn idle_strangers_displace_each_other_and_not_a_scraper() {
     let mut strangers: Vec<_> = (0..64).map(stranger).collect();
     assert_eq!(status(&get(&server, "/metrics", "")), "200");
     assert!(matches!(strangers[0].read(&mut [0]), Ok(0) | Err(_)));
-    // It is older than the strangers, so they have not merely timed out.
+    // The scraper's connection is older than the idle ones, so they have not merely timed out.
     scraper.send_raw(b"TP/1.1\r\n\r\n").unwrap();
     assert!(scraper.read_to_end().unwrap().starts_with(b"HTTP/1.1 200"));
 }

@@ -1,6 +1,7 @@
-//! The wire: fragmentation, pipelines, inline commands, RESP3, protocol errors, limits, and clients that misbehave.
+//! The wire protocol: fragmentation, pipelines, inline commands, RESP3, protocol errors, limits, and misbehaving
+//! clients.
 //!
-//! After every attack the server must still answer, and what a client made it hold must be given back.
+//! After every attack the server must still answer, and must release the memory that the client made it hold.
 
 use crate::common::conn::{self, Conn, Reply, encode, encode_into};
 use crate::common::{
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 const MIB: u64 = 1024 * 1024;
 
-/// How much a server may hold more than before once a test's load is gone: allocator slack, not data.
+/// Allowed growth in memory after a test's load is gone, for allocator slack.
 const SLACK_BYTES: u64 = 48 * MIB;
 
 fn bulk(text: &str) -> Reply {
@@ -30,13 +31,13 @@ fn connected_clients(server: &Server) -> u64 {
 #[track_caller]
 fn wait_for_memory_to_return(server: &Server, before: u64, slack: u64) {
     wait_until(&format!("resident memory is back near {} KiB", before / 1024), || {
-        // Freed pages go back to the kernel as an allocator sees fit, some of them only while the server works.
+        // The allocator returns freed pages lazily, some only while the server is active.
         server.conn().cmd("PING");
         server.rss() < before + slack
     });
 }
 
-/// Requests of every shape, and what must come back for all of them together.
+/// Returns requests of every form. `MIXED_REPLIES` has the expected replies.
 fn mixed_script() -> Vec<u8> {
     let mut script = Vec::new();
     encode_into(&mut script, &["SET", "frag:a", "value with\r\nline end"]);
@@ -252,7 +253,7 @@ fn protocol_errors_say_what_is_wrong_and_close() {
         assert_eq!(String::from_utf8_lossy(&got), expected, "sent {}", conn::escape(sent.as_bytes()));
 
         let got = exchange(server.port, format!("PING\r\n{sent}").as_bytes());
-        assert_eq!(String::from_utf8_lossy(&got), format!("+PONG\r\n{expected}"), "behind a PING");
+        assert_eq!(String::from_utf8_lossy(&got), format!("+PONG\r\n{expected}"), "after a PING");
     }
     let got = exchange(server.port, b"*1\r\n$-1\r\nPING\r\nPING\r\n");
     assert_eq!(got, b"-ERR Protocol error: invalid bulk length\r\n", "nothing after the error is served");
@@ -303,7 +304,7 @@ fn the_query_buffer_is_limited() {
         sent += part.len();
     }
     assert!(conn.closed(), "the connection stays open after {sent} bytes of one request");
-    wait_until("the log tells of it", || server.log().contains("query buffer"));
+    wait_until("the log reports it", || server.log().contains("query buffer"));
     assert_eq!(server.conn().cmd("EXISTS k"), Reply::Int(0));
     server.assert_healthy();
     wait_for_memory_to_return(&server, before, SLACK_BYTES);
@@ -320,7 +321,7 @@ fn garbage_from_many_connections() {
         let len = rng.below(4000);
         bytes.extend(rng.bytes(len));
         let mut conn = server.conn();
-        // The server may close in the middle of it; that is its right.
+        // The server may close the connection midway.
         let _ = conn.send_raw(&bytes);
         match rng.below(3) {
             0 => conn.reset(),
@@ -404,7 +405,7 @@ fn one_client_too_many() {
     let mut refused = 0;
     for _ in 0..25 {
         let mut conn = server.conn();
-        // The refusal comes unasked, then the end; writing first could turn it into a reset.
+        // The refusal arrives unprompted, followed by EOF. Writing first could turn it into a reset.
         conn.set_timeout(Duration::from_millis(300));
         match conn.read() {
             Ok(Reply::Error(text)) => {
@@ -431,7 +432,7 @@ fn one_client_too_many() {
     server.assert_healthy();
 }
 
-/// Who has said PSYNC is a client like others, or anybody could take all descriptors of the process.
+/// A connection that has sent PSYNC counts towards `maxclients`. Otherwise any client could use up all descriptors.
 #[test]
 fn one_replica_too_many() {
     let mut server = Server::basalt(&["--maxclients", "10", "--shards", "2"]);
@@ -445,7 +446,7 @@ fn one_replica_too_many() {
         conn.send(&["PSYNC", "?", "-1"]).expect("sending");
         held.push(conn);
     }
-    // One that is on its way to be a replica is counted nowhere for a moment.
+    // A connection that is turning into a replica is briefly uncounted.
     assert!((9..=12).contains(&held.len()), "{} got in", held.len());
     drop(held);
     wait_until("there is room again", || {
@@ -474,11 +475,11 @@ fn a_reader_too_slow_for_its_output_buffer_limit_is_closed() {
         }
         wait_until("all slow readers are closed", || connected_clients(&server) == 1);
         assert!(server.log().contains("output buffer limits"), "the log names the reason:\n{}", server.log());
-        // A field of Redis 7.2: absent in the 7.0 that may play Basalt here.
+        // This field was added in Redis 7.2, so a Redis 7.0 that stands in for Basalt lacks it.
         if server.flavour == Flavour::Basalt {
             assert!(info_number(&mut server.conn(), "client_output_buffer_limit_disconnections") >= 5);
         }
-        // What the kernel still holds for them is not read: the rest of a stalled stream comes at TCP's leisure.
+        // Do not read what the kernel still buffers for them, because a stalled TCP stream resumes slowly.
         drop(slow);
         server.assert_healthy();
         wait_for_memory_to_return(&server, before, SLACK_BYTES);
@@ -635,7 +636,7 @@ fn connections_are_kept_alive() {
     });
 }
 
-/// A client library of the field, as a user would have it.
+/// Uses a real client library with its default settings.
 #[test]
 fn the_redis_crate_as_a_client() {
     for shards in ["1", "2"] {

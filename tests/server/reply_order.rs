@@ -9,7 +9,7 @@ fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())
 }
 
-/// A command that needs no key, or all of them, is answered behind those sent before it, however long their cores take.
+/// A keyless or whole-keyspace command is answered after those sent before it, however long their shards take.
 #[test]
 fn commands_without_keys_are_answered_in_their_turn() {
     const COMMANDS: [&str; 36] = [
@@ -68,13 +68,13 @@ fn commands_without_keys_are_answered_in_their_turn() {
                 assert_eq!(conn.read().unwrap(), bulk(&format!("value:{i}")), "before {command}, {shards} shards");
                 assert_eq!(conn.read().unwrap(), alone, "{command}, {shards} shards");
             }
-            // Back to no name, for the next reply of CLIENT GETNAME.
+            // Clear the name for the next CLIENT GETNAME.
             conn.ok("CLIENT SETNAME \"\"");
         }
     }
 }
 
-/// Replies on their way when a client leaves must not reach the client that comes next, whatever is reused for it.
+/// Replies in flight when a client disconnects must not reach the next client, whatever state is reused for it.
 #[test]
 fn replies_of_clients_that_left_reach_nobody_else() {
     for shards in ["1", "2", "3"] {
@@ -132,13 +132,13 @@ fn replies_are_sent_while_a_later_command_waits() {
     assert_eq!(conn.read().unwrap(), ok());
 }
 
-/// The pipeline fits one read, so without time slices nobody could see it half done.
+/// The pipeline fits in one read, so without time slicing no other client could see it half done.
 #[test]
 fn a_light_client_is_served_within_the_pipeline_of_a_heavy_one() {
     const PAIRS: i64 = 100;
     let server = Server::basalt(&["--shards", "2"]);
     let (mut heavy, mut light) = (server.conn(), server.conn());
-    // One tag for each core.
+    // One hash tag for each shard.
     for tag in ["{a}", "{b}"] {
         heavy.ok(&format!("SETRANGE {tag} 100000 x"));
         let (pipeline, mut count) = (format!("BITCOUNT {tag}\r\nINCR {tag}n\r\n").repeat(PAIRS as usize), 0);

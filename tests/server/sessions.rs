@@ -1,4 +1,4 @@
-//! What a session may do and what it is answered: CLIENT REPLY, passwords, time and memory that one client can take.
+//! Per-connection behaviour: CLIENT REPLY, MONITOR, passwords, and the time and memory that one client can use.
 
 use crate::common::conn::{Conn, Reply, encode};
 use crate::common::proc::peak_rss;
@@ -13,7 +13,7 @@ fn ok() -> Reply {
     Reply::Simple(b"OK".to_vec())
 }
 
-/// A field of CLIENT LIST's line of a client, if it is there.
+/// Returns a field of a client's line in CLIENT LIST, if the client is connected.
 fn client_field(conn: &mut Conn, id: i64, field: &str) -> Option<String> {
     let list = conn.cmd("CLIENT LIST").text();
     let line = list.lines().find(|line| line.starts_with(&format!("id={id} ")))?;
@@ -22,7 +22,7 @@ fn client_field(conn: &mut Conn, id: i64, field: &str) -> Option<String> {
 
 // CLIENT REPLY
 
-/// The reply of a muted command may have a large value attached, which goes with it.
+/// A suppressed reply may have a large value attached, which must be dropped with it.
 #[test]
 fn large_replies_that_nobody_wants() {
     let mut server = Server::basalt(&["--shards", "2"]);
@@ -52,7 +52,7 @@ fn large_replies_that_nobody_wants() {
     server.assert_healthy();
 }
 
-/// What a server answers to commands, up to the answer to a last one that is always given.
+/// Returns a server's raw replies to `commands`, up to the reply to a final marker.
 fn answers(server: &Server, commands: &[&str]) -> String {
     const LAST: &[u8] = b"$5\r\n~end~\r\n";
     server.conn().ok("FLUSHALL");
@@ -68,7 +68,8 @@ fn answers(server: &Server, commands: &[&str]) -> String {
     String::from_utf8(all).unwrap()
 }
 
-/// Commands of every kind between the modes: on this core, on others, on several, in tasks, waiting, wrong ones, and blocks.
+/// Mixes CLIENT REPLY modes with every kind of command: local, remote, multi-shard, task-based, blocking, invalid, and
+/// blocks.
 #[test]
 fn muted_commands_as_in_redis() {
     const COMMANDS: [&str; 22] = [
@@ -104,7 +105,7 @@ fn muted_commands_as_in_redis() {
                 _ => rng.pick(&COMMANDS),
             })
             .collect();
-        // In a block these two end it, as in Valkey 8 and not in Redis 7.0.
+        // These two abort a block, as in Valkey 8 but not in Redis 7.0.
         let mut in_block = false;
         commands.retain(|command| {
             let refused = in_block && matches!(*command, "MULTI" | "WATCH a b c");
@@ -117,7 +118,7 @@ fn muted_commands_as_in_redis() {
 
 // MONITOR
 
-/// Reads up to a reply. What a monitor is told may come between, but only as whole lines.
+/// Reads until the `wanted` reply. MONITOR output may come first, but only as whole lines.
 #[track_caller]
 fn read_beside_lines(conn: &mut Conn, wanted: &Reply) {
     loop {
@@ -154,7 +155,7 @@ fn a_monitor_sees_its_own_block_behind_the_reply() {
 
 // Passwords
 
-/// Whatever the commands are called, and wherever the words stand, nobody is shown a password.
+/// Passwords are never shown, even with renamed commands and at any argument position.
 #[test]
 fn passwords_are_shown_to_nobody() {
     const PASSWORD: &str = "hunter2";
@@ -192,13 +193,14 @@ fn passwords_are_shown_to_nobody() {
     assert!(!told.contains(PASSWORD), "{told}");
 }
 
-/// As in Redis, who needs a password is decided anew whenever it changes, and who is logged in stays so.
+/// As in Redis, a password change is applied to unauthenticated clients immediately, and authenticated clients stay
+/// logged in.
 #[test]
 fn a_password_comes_and_goes() {
     for server in [Server::basalt(&["--shards", "2", "--requirepass", "a"]), Server::redis(&["--requirepass", "a"])] {
         let mut admin = server.conn();
         admin.ok("AUTH a");
-        // Some on each core.
+        // Some on each shard.
         let mut strangers: Vec<Conn> = (0..4).map(|_| server.conn()).collect();
         let mut say = |admin: &mut Conn, password: &str, answer: &str| {
             admin.argv(&["CONFIG", "SET", "requirepass", password]);
@@ -242,7 +244,7 @@ fn strangers_who_do_not_read_are_closed() {
 
 #[test]
 fn http_requests_run_nothing() {
-    // Each core says it once a minute.
+    // Each shard logs the warning once per minute.
     let server = Server::basalt(&["--shards", "1"]);
     let body = "SET injected 1\r\nPING\r\n";
     let post = exchange(server.port, format!("POST / HTTP/1.1\r\nAccept: */*\r\n\r\n{body}").as_bytes());
@@ -263,12 +265,12 @@ fn clients_that_take_nothing_time_out() {
     let mut slow = server.conn();
     let id = slow.cmd("CLIENT ID").int();
     slow.send_raw(&encode(&["GET", "k"]).repeat(100)).unwrap();
-    wait_until("the client is closed, though it goes on to send", || {
-        // It may be gone already, which is what is waited for.
+    wait_until("the client is closed although it keeps sending", || {
+        // The client may already be closed, which is the awaited outcome.
         let _ = slow.send(&["PING"]);
         client_field(&mut conn, id, "id").is_none()
     });
-    // What a client is given counts as well: one that was served late is not idle.
+    // Output counts as activity, so a client that was just served is not idle.
     let mut waiting = server.conn();
     let id = waiting.cmd("CLIENT ID").int();
     waiting.send(&["BLPOP", "l", "0"]).unwrap();
@@ -280,7 +282,7 @@ fn clients_that_take_nothing_time_out() {
     assert_eq!(waiting.cmd("PING"), Reply::Simple(b"PONG".to_vec()));
 }
 
-/// Arguments that are whole have left the query buffer, in Redis too.
+/// Complete arguments do not count towards the query buffer limit, as in Redis.
 #[test]
 fn the_query_buffer_is_what_is_not_read_yet() {
     const LIMIT: [&str; 2] = ["--client-query-buffer-limit", "1mb"];
@@ -291,14 +293,15 @@ fn the_query_buffer_is_what_is_not_read_yet() {
         let members: Vec<String> = (0..20_000).map(|i| format!("{i:0100}")).collect();
         let command: Vec<&str> = ["SADD", "s"].into_iter().chain(members.iter().map(String::as_str)).collect();
         assert_eq!(conn.argv(&command), Reply::Int(20_000));
-        // A new client, as a heavy one may have the whole command there before its turn. It may be closed before all is sent.
+        // Use a new client, because a heavy one may receive the whole command before its turn. It may be closed
+        // mid-send.
         let mut conn = server.conn();
         let _ = conn.send(&["SET", "k", &"v".repeat(1_500_000)]);
         assert!(conn.closed());
     }
 }
 
-/// In quadratic time each of these would take minutes.
+/// A quadratic implementation of any of these would take minutes.
 #[test]
 fn commands_with_very_many_keys_or_prefixes() {
     const COUNT: usize = 100_000;
@@ -320,7 +323,7 @@ fn commands_with_very_many_keys_or_prefixes() {
     assert_eq!(conn.argv(&track), ok());
 }
 
-/// DEBUG POPULATE works in turns, so others are served meanwhile; and what no machine has the memory for it refuses.
+/// DEBUG POPULATE yields so that other clients are served, and refuses sizes that no machine could hold.
 #[test]
 fn populating_is_bounded() {
     const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
@@ -332,7 +335,7 @@ fn populating_is_bounded() {
     assert_eq!(conn.argv(&["DEBUG", "POPULATE", &most]).text(), TOO_MUCH);
     assert_eq!(conn.cmd("DEBUG POPULATE 1000000000 key 500000000").text(), TOO_MUCH);
     assert_eq!(conn.cmd("DBSIZE"), Reply::Int(0));
-    // Longer than this test.
+    // This takes longer than the test.
     conn.send(&["DEBUG", "POPULATE", "30000000"]).unwrap();
     let mut others: Vec<Conn> = (0..4).map(|_| server.conn()).collect();
     wait_until("there are keys, and all are served", || {
@@ -341,7 +344,7 @@ fn populating_is_bounded() {
     });
 }
 
-/// A pattern can be as long as a command: no more than one of the keys that it leads to is there at a time.
+/// A pattern can be as long as a command, so only one key name built from it may exist at a time.
 #[test]
 fn sorting_by_long_names_takes_little_memory() {
     const ELEMENTS: usize = 1000;

@@ -1,16 +1,16 @@
-//! Slots change their core to and fro while clients work: nothing is lost, done twice or seen late.
+//! Moves slots between shards under load. No command may be lost, duplicated or observed late.
 
 use crate::common::{Conn, Rng, Server, info_field, seed, slot_of, wait_until};
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 
-/// Keys that are there all the time.
+/// Number of keys that exist throughout the test.
 const KEYS: usize = 20_000;
 const CORES: usize = 4;
 const MOVES: usize = 40;
 
-/// Ends what goes on beside, also when a test fails.
+/// Stops the background threads on drop, even if the test fails.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -19,7 +19,7 @@ impl Drop for Over<'_> {
     }
 }
 
-/// Counts to and fro over keys of all cores, in pipelines; how often.
+/// Increments keys on all shards in pipelines until `over` is set. Returns the number of rounds.
 fn count(conn: &mut Conn, name: usize, over: &AtomicBool) -> i64 {
     let mut counted = 0;
     while !over.load(Ordering::Relaxed) {
@@ -88,9 +88,9 @@ fn slots_move_under_load() {
             let counts = any_counts(&mut rng);
             let words: Vec<String> = counts.iter().map(usize::to_string).collect();
             let pins = ["list", "count:0:0"].map(|key| format!("{} {}", slot_of(key.as_bytes()), rng.below(CORES)));
-            let told = mover.cmd(&format!("DEBUG CORE-SLOTS {} PIN {}", words.join(" "), pins[..round % 3].join(" ")));
-            // A machine that is busy otherwise may not get done in time with what is under way.
-            assert!(!told.is_error() || told.text().contains("BUSY"), "{told:?}");
+            let reply = mover.cmd(&format!("DEBUG CORE-SLOTS {} PIN {}", words.join(" "), pins[..round % 3].join(" ")));
+            // On a busy machine, in-flight commands may not drain in time.
+            assert!(!reply.is_error() || reply.text().contains("BUSY"), "{reply:?}");
             mover.cmd(&format!("RPUSH list {round}"));
             assert_eq!(waiter.read().expect("an answer").items()[1].text(), round.to_string());
         }
@@ -111,7 +111,7 @@ fn slots_move_under_load() {
     assert!(moves > 0, "{info}");
 }
 
-/// A frame of a snapshot whose first and last slot are one core's may have another core's in between.
+/// A snapshot frame whose first and last slots belong to one shard may contain another shard's slots in between.
 #[test]
 fn a_snapshot_is_loaded_and_scanned_around_a_pinned_slot() {
     let args = ["--shards", "2", "--enable-debug-command", "yes"];
@@ -151,10 +151,12 @@ fn a_replica_stays_the_same_as_its_primary() {
             scope.spawn(move || {
                 while !over.load(Ordering::Relaxed) {
                     for counts in counts {
-                        let told = conn.cmd(&format!("DEBUG CORE-SLOTS {counts}"));
+                        let reply = conn.cmd(&format!("DEBUG CORE-SLOTS {counts}"));
                         assert!(
-                            !told.is_error() || told.text().starts_with("BUSY") || told.text().starts_with("LOADING"),
-                            "{told:?}"
+                            !reply.is_error()
+                                || reply.text().starts_with("BUSY")
+                                || reply.text().starts_with("LOADING"),
+                            "{reply:?}"
                         );
                     }
                 }

@@ -1,4 +1,4 @@
-//! Starting, configuring and ending a node, and how it spreads its connections.
+//! Start-up, configuration and shutdown of a node, and how it spreads its connections.
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::{
@@ -21,13 +21,13 @@ fn a_port_in_use_is_named() {
     drop(holder);
 }
 
-/// Suites of Redis and Valkey write such a file for each server, and look for these words before they talk to it.
+/// The Redis and Valkey test suites write such a file for each server, and wait for these log lines before connecting.
 #[test]
 fn suites_can_start_a_node() {
     let file = "always-show-logo yes\nenable-debug-assert yes\nenable-module-command yes\nhide-user-data-from-log no\n\
                 shutdown-on-sigterm force\npropagation-error-behavior panic\nsave ''\n";
     let server = Launch::basalt().config("suite.conf", file).start();
-    // It answers before it has said all that it has to say.
+    // The server answers before it has finished logging.
     wait_until("it says that it is ready", || server.log().contains("Ready to accept"));
     let log = server.log();
     let mut rest = log.as_str();
@@ -98,7 +98,7 @@ fn basalts_own_options_are_checked() {
     }
 }
 
-/// What is not there yet may be configured off, never on.
+/// An unimplemented feature may be configured off, but not on.
 #[test]
 fn features_that_are_missing_are_refused_when_switched_on() {
     let launch = Launch::basalt().args(&["--activedefrag", "yes"]);
@@ -270,7 +270,7 @@ fn signals_end_the_node_in_order() {
     }
 }
 
-/// A primary that is to end and waits for a replica which takes nothing.
+/// Returns a primary that is shutting down, and the stalled replica that it is waiting for.
 fn waiting_primary(signal: libc::c_int) -> (Server, Server) {
     let primary = Server::basalt(&["--shutdown-timeout", "1000", "--repl-diskless-sync-delay", "0"]);
     let replica = Server::basalt(&["--replicaof", &format!("127.0.0.1 {}", primary.port)]);
@@ -294,7 +294,7 @@ fn a_second_interrupt_waits_for_nobody() {
     assert_eq!(primary.wait_for_end().code(), Some(0), "{}", primary.log());
 }
 
-/// A primary that is to end stands still: no write is answered that its replica, which takes nothing, may never get.
+/// A primary blocks writes during shutdown, so it acknowledges no write that its stalled replica might never get.
 #[test]
 fn who_writes_waits_while_a_primary_ends() {
     let primary = Server::basalt(&["--shards", "2", "--shutdown-timeout", "1000", "--repl-diskless-sync-delay", "0"]);
@@ -305,7 +305,7 @@ fn who_writes_waits_while_a_primary_ends() {
     replica.signal(libc::SIGSTOP);
     wait_until("the replica stands still", || proc::is_stopped(replica.pid()));
     conn.ok("SET k v");
-    // Called off at once, it leaves nobody waiting.
+    // Aborting the shutdown immediately leaves no client blocked.
     for _ in 0..20 {
         conn.send(&["SHUTDOWN"]).unwrap();
         wait_until("it is called off", || admin.cmd("SHUTDOWN ABORT").text() == "OK");
@@ -316,12 +316,12 @@ fn who_writes_waits_while_a_primary_ends() {
     let before = waits();
     conn.send(&["SHUTDOWN"]).unwrap();
     wait_until("the primary waits", || waits() > before);
-    // This ends CLIENT PAUSE, and nothing else.
+    // This lifts CLIENT PAUSE, but not the shutdown's pause.
     admin.ok("CLIENT UNPAUSE");
     writer.send(&["SET", "late", "1"]).unwrap();
     std::thread::sleep(Duration::from_millis(50));
     assert_eq!(writer.read_if_there().unwrap(), None);
-    // Who asks once more is told of the same end.
+    // A second SHUTDOWN gets the same outcome as the first.
     second.send(&["SHUTDOWN"]).unwrap();
     wait_until("the second one has asked", || primary.log().matches("User requested shutdown").count() > 21);
     admin.ok("SHUTDOWN ABORT");
@@ -352,7 +352,7 @@ fn shutdown_ends_the_node_in_order() {
     }
 }
 
-/// Ends a process that is no child of ours, should its test fail before it does.
+/// Kills a daemonised server on drop, in case its test fails first.
 struct Daemon(PathBuf);
 
 impl Daemon {
@@ -364,7 +364,8 @@ impl Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         if let Some(pid) = self.pid().filter(|&pid| pid > 1 && proc::alive(pid)) {
-            // SAFETY: kill only takes numbers; the pid is from a file that only the daemon of this test writes and removes.
+            // SAFETY: kill only takes numbers; the pid is from a file that only the daemon of this test writes and
+            // removes.
             unsafe { libc::kill(pid as libc::pid_t, libc::SIGKILL) };
         }
     }
@@ -386,7 +387,7 @@ fn a_daemon_with_its_pid_and_log_files() {
     let (pidfile, logfile) = (launcher.dir().join("node.pid"), launcher.dir().join("node.log"));
     let daemon = Daemon(pidfile.clone());
     assert_eq!(launcher.wait_for_end().code(), Some(0), "{}", launcher.log());
-    // A service manager takes the end of the first process for the moment from which the node serves.
+    // A service manager assumes that the node is serving once the first process exits.
     let first = Conn::try_open(&format!("127.0.0.1:{}", launcher.port));
     assert_eq!(first.expect("it listens").cmd("PING"), pong());
     let pid = daemon.pid().expect("a pid file");
@@ -423,7 +424,7 @@ fn a_reload_by_signal_does_not_end_the_node() {
     let mut server = Server::basalt(&["--shards", "2"]);
     [libc::SIGHUP, libc::SIGPIPE, libc::SIGALRM].into_iter().for_each(|signal| server.signal(signal));
     server.assert_healthy();
-    assert_eq!(server.stop().code(), Some(0), "it ends in order, and only now");
+    assert_eq!(server.stop().code(), Some(0), "it exits cleanly, and only now");
 }
 
 #[test]
@@ -534,7 +535,7 @@ fn one_connection_serves_every_shard() {
     }
 }
 
-/// Also a few connections are spread evenly, as the field `shard` of CLIENT LIST shows.
+/// Even a few connections are spread evenly, as the `shard` field of CLIENT LIST shows.
 #[test]
 fn connections_are_spread_evenly() {
     for shards in [2usize, 3] {
@@ -574,12 +575,12 @@ fn more_shards_than_processors() {
     assert_eq!(server.stop().code(), Some(0), "{}", server.log());
 }
 
-/// An idle node sleeps. The bound is a count, far above what timers need and far below a busy loop; the figure is printed.
+/// An idle node sleeps. The bound on wake-ups is far above what timers need and far below a busy loop.
 #[test]
 fn an_idle_node_sleeps() {
     const WATCHED: Duration = Duration::from_secs(2);
     let server = Server::basalt(&["--shards", "2"]);
-    // Idle with clients connected and keys that expire one day is idle as well.
+    // A node with connected clients and long TTLs must also be idle.
     let mut conns: Vec<Conn> = (0..10).map(|_| server.conn()).collect();
     for (i, conn) in conns.iter_mut().enumerate() {
         conn.ok(&format!("SET key:{i} v EX 100000"));
@@ -587,21 +588,21 @@ fn an_idle_node_sleeps() {
     let (cpu, switches) = (server.cpu(), proc::voluntary_switches(server.pid()));
     std::thread::sleep(WATCHED);
     let (cpu, switches) = (server.cpu().since(cpu), proc::voluntary_switches(server.pid()) - switches);
-    println!("in {WATCHED:?} idle: {:?} of processor time, {switches} wake-ups", cpu.total);
+    println!("in {WATCHED:?} idle: {:?} of CPU time, {switches} wake-ups", cpu.total);
     assert!(switches < 2000, "{switches} wake-ups in {WATCHED:?}");
-    assert!(cpu.total < WATCHED / 4, "{:?} of processor time in {WATCHED:?}", cpu.total);
+    assert!(cpu.total < WATCHED / 4, "{:?} of CPU time in {WATCHED:?}", cpu.total);
 }
 
-/// Ends the test unless Basalt itself is tested.
+/// Returns whether the binary is really Basalt, and prints a skip message if not.
 fn is_basalt(launch: &Launch) -> bool {
     let basalt = launch.flavour() == Flavour::Basalt;
     if !basalt {
-        println!("skipped: what Basalt needs of its host, and a redis-server plays Basalt here");
+        println!("skipped: this tests Basalt's host requirements, and a redis-server stands in");
     }
     basalt
 }
 
-/// Both limits of a resource.
+/// Sets the soft and hard limits of a resource.
 fn limit(resource: libc::__rlimit_resource_t, to: libc::rlim_t) -> std::io::Result<()> {
     let limit = libc::rlimit { rlim_cur: to, rlim_max: to };
     // SAFETY: reads a live local.
@@ -611,7 +612,8 @@ fn limit(resource: libc::__rlimit_resource_t, to: libc::rlim_t) -> std::io::Resu
     }
 }
 
-/// Where io_uring cannot be used, a node that is to have it says why and ends; any other one says why and serves with epoll.
+/// Without usable io_uring, a node that requires it exits with the reason. Any other node logs the reason and uses
+/// epoll.
 fn serves_without_io_uring(prepare: fn() -> std::io::Result<()>, why: &[&str]) {
     let launch = || Launch::basalt().prepare(prepare);
     if !is_basalt(&launch()) {
@@ -672,7 +674,7 @@ fn too_few_open_files_are_named() {
     }
 }
 
-/// A privileged process raises its limits as it needs.
+/// Returns whether this process may raise its hard limits, as a privileged node does when it needs to.
 fn can_raise_limits() -> bool {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: fills and reads a live local; the soft limit stays what it is.
@@ -687,7 +689,7 @@ fn can_raise_limits() -> bool {
     raised
 }
 
-/// What served a port a moment ago must not keep a successor from it, whatever its clients were doing.
+/// A stopped node must not keep its successor from binding the port, whatever its clients were doing.
 #[test]
 fn a_successor_gets_the_port_at_once() {
     let port = free_port();
@@ -696,7 +698,7 @@ fn a_successor_gets_the_port_at_once() {
         let mut conns: Vec<Conn> = (0..10).map(|_| server.conn()).collect();
         let value = "v".repeat(1_000_000);
         assert_eq!(conns[0].argv(&["SET", "k", &value]), ok());
-        // Some have replies on the way that nobody reads.
+        // Some clients have unread replies in flight.
         for conn in &mut conns[5..] {
             (0..20).for_each(|_| conn.send(&["GET", "k"]).unwrap());
         }
@@ -704,7 +706,8 @@ fn a_successor_gets_the_port_at_once() {
     }
 }
 
-/// One processor is left to others, also where a quota and not the affinity mask says how many there are. Of two, the second is held in reserve.
+/// By default one CPU is left free, even if the CPU count comes from a quota. With two CPUs, the second is held in
+/// reserve.
 #[test]
 fn as_it_starts_a_node_leaves_a_processor_to_others() {
     let processors = std::thread::available_parallelism().unwrap().get();

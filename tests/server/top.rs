@@ -1,4 +1,5 @@
-//! `basalt top`, and through it the sampler that also feeds the console. tests/deploy/console.py tests the page in a browser.
+//! `basalt top`, and through it the sampler that also feeds the console. tests/deploy/console.py tests the page in a
+//! browser.
 
 use std::io::{Read, Write};
 use std::os::fd::OwnedFd;

@@ -1,4 +1,4 @@
-//! The files of a released node, opened by this one.
+//! Checks that this build loads the files of a released node.
 
 use std::fs;
 use std::ops::RangeInclusive;
@@ -101,7 +101,7 @@ fn the_node_table_opens_whole() {
     assert!(server.conn().cmd("CLUSTER INFO").text().contains("cluster_current_epoch:2\r\n"));
 }
 
-/// Asserts that a Sentinel knows all that the recorded one had saved in `state` after a failover.
+/// Asserts that a Sentinel has all the state that the recorded one saved in `state` after a failover.
 fn assert_remembers(sentinel: &Server, state: &str, ports: &Ports) {
     let mut conn = sentinel.conn();
     assert!(state.contains(&format!("sentinel myid {}\n", conn.cmd("SENTINEL MYID").text())));

@@ -10,7 +10,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 #[path = "../differential/families/mod.rs"]
-#[allow(dead_code)] // the load uses a part
+#[allow(dead_code)] // only partly used
 mod families;
 #[path = "../differential/generator.rs"]
 #[allow(dead_code)]

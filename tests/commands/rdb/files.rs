@@ -1,4 +1,5 @@
-//! RDB files between Redis and Basalt's reader and writer: what redis-server saves is read, what is written redis-server loads.
+//! RDB file compatibility: Basalt reads the files that redis-server saves, and redis-server loads the files that Basalt
+//! writes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,9 +18,9 @@ const MAX_STRING_BYTES: u64 = 512 << 20;
 const LATER_MS: u64 = 4_102_444_800_000;
 const DATABASES: [u64; 3] = [0, 3, 15];
 
-/// Value and expiry, as both sides tell them.
+/// A value and its expiry time.
 type Entry = (Vec<u8>, Option<u64>);
-/// By database and key.
+/// Entries keyed by database and key.
 type Data = BTreeMap<(u64, Vec<u8>), Entry>;
 
 /// Keys and values of every encoding and length class, in several databases.
@@ -64,7 +65,7 @@ fn some_data(rng: &mut Rng) -> Data {
     data
 }
 
-/// Puts the data into a server, by its own commands.
+/// Writes the data to a server with ordinary commands.
 fn fill(conn: &mut Conn, data: &Data) {
     for ((db, key), (value, expire_at_ms)) in data {
         assert_eq!(conn.argv(&[b"SELECT", db.to_string().as_bytes()]).text(), "OK");
@@ -76,7 +77,7 @@ fn fill(conn: &mut Conn, data: &Data) {
     assert_eq!(conn.cmd("SELECT 0").text(), "OK");
 }
 
-/// Each item of a file, which comes in pieces.
+/// Calls `see` for each item of a file, which is fed to the reader in chunks of `piece` bytes.
 fn for_each(file: &[u8], piece: usize, mut see: impl FnMut(&Item<'_>)) -> Result<(), Error> {
     let mut reader = Reader::new(MAX_STRING_BYTES, true);
     for mut input in file.chunks(piece) {
@@ -100,7 +101,7 @@ fn entry_of(record: &Record<'_>) -> Entry {
     (bytes, record.expire_at_ms)
 }
 
-/// The data in a file. Each record, written again, has to have the same bytes.
+/// Returns the data in a file, and checks that re-encoding each record gives the same bytes.
 fn data_of(file: &[u8], piece: usize, compression: Compression) -> Data {
     let (mut data, mut db) = (Data::new(), 0);
     let result = for_each(file, piece, |item| match item {
@@ -128,7 +129,7 @@ fn read(path: &Path) -> Vec<u8> {
     fs::read(path).unwrap_or_else(|error| panic!("reading {}: {error}", path.display()))
 }
 
-/// Runs with and without compression and with every way of noting accesses.
+/// Runs with and without compression, and with each kind of access metadata.
 #[test]
 fn what_redis_saves_is_read_as_it_was() {
     let mut rng = Rng::new(seed());
@@ -182,7 +183,7 @@ fn the_rest_of_a_file_is_told() {
     assert_eq!(aux.get(&b"redis-bits"[..]), Some(&b"64".to_vec()));
 }
 
-/// A file of the data, its chunks of one to some keys going back and forth between the databases.
+/// Encodes the data as a file whose chunks hold one or a few keys and alternate between databases.
 fn written(data: &Data, rng: &mut Rng, compression: Compression, checksum: bool) -> Vec<u8> {
     let mut writer = StreamWriter::new(checksum);
     let keys = DATABASES.map(|db| data.keys().filter(|(other, _)| *other == db).count() as u64);

@@ -1,5 +1,5 @@
-//! Hashes between Redis and Basalt: DUMP payloads of each form restore on the other side to the same value, and the payloads that no Redis here
-//! writes are read as Redis 7.4 writes them.
+//! Hash DUMP compatibility: payloads in every encoding restore to the same value on the other server. Payloads that the
+//! installed Redis cannot write are checked against Redis 7.4's format.
 
 use crate::common::{Conn, Reply, Rng, Server, seed};
 
@@ -54,7 +54,7 @@ fn dumps_restore_on_the_other_side() {
     }
 }
 
-/// Redis 7.0 refuses what it does not know.
+/// Redis 7.0 refuses payloads with field expiry.
 #[test]
 fn fields_that_expire_go_by_dump_to_basalt_only() {
     let (redis, basalt) = (Server::redis(&[]), Server::basalt(&["--shards", "2"]));

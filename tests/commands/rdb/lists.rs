@@ -1,5 +1,5 @@
-//! Lists in DUMP payloads, between Redis and Basalt: what either dumps the other restores, small lists have the same bytes, and payloads of all
-//! older forms restore to the same elements on both.
+//! List DUMP compatibility: each server restores the other's payloads, small lists have identical bytes, and all older
+//! encodings restore to the same elements on both.
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::{Rng, Server, seed};
@@ -19,7 +19,7 @@ fn sealed(content: &[u8]) -> Vec<u8> {
     payload
 }
 
-/// A string as RDB data, of less than 16384 bytes.
+/// Encodes a string of less than 16384 bytes in RDB format.
 fn string(text: &[u8]) -> Vec<u8> {
     let mut out =
         if text.len() < 64 { vec![text.len() as u8] } else { vec![0x40 | (text.len() >> 8) as u8, text.len() as u8] };

@@ -1,4 +1,4 @@
-//! Values between Redis and Basalt: RDB files and DUMP payloads of every form.
+//! Compatibility of RDB files and DUMP payloads between Redis and Basalt, in every encoding.
 
 mod files;
 mod hashes;

@@ -118,7 +118,7 @@ fn what_is_written_redis_loads() {
     }
 }
 
-/// Every value is given to the other server and comes back.
+/// Every value is restored on the other server and then restored back.
 #[test]
 fn dumps_go_both_ways() {
     let sets = some_sets();

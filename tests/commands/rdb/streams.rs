@@ -1,10 +1,11 @@
-//! Streams between Redis and Basalt as DUMP payloads: byte for byte the same, and restored on either side.
+//! Stream DUMP compatibility: payloads are identical byte for byte, and restore on either server.
 
 use crate::common::{Conn, Reply, Rng, Server, seed};
 
 const STREAMS: usize = 40;
 
-/// Fills a key of a redis-server with a stream of some shape: blocks of every size, deleted entries, groups with pending entries.
+/// Creates a random stream on a redis-server, with blocks of every size, deleted entries, and groups with pending
+/// entries.
 fn fill(redis: &mut Conn, rng: &mut Rng, key: &str) {
     redis.ok(&format!("CONFIG SET stream-node-max-entries {}", 1 + rng.below(30)));
     let (mut ms, entries) = (rng.below(1000) as u64, rng.below(200));
@@ -36,7 +37,7 @@ fn fill(redis: &mut Conn, rng: &mut Rng, key: &str) {
     }
 }
 
-/// Without the time that Redis 7.2 has added to consumers.
+/// Removes the consumers' `active-time` field, which Redis 7.2 added.
 fn without_active_time(reply: Reply) -> Reply {
     let Reply::Array(items) = reply else { return reply };
     let mut items: Vec<Reply> = items.into_iter().map(without_active_time).collect();
@@ -66,8 +67,8 @@ fn there_and_back() {
     }
 }
 
-/// Streams of hundreds of blocks, most of which are compressed: read, trimmed and deleted from all over. The last entry of a block is only ever
-/// trimmed: Redis keeps blocks that XDEL has emptied.
+/// Reads, trims and deletes throughout streams with hundreds of blocks, most of them compressed. A block's last entry
+/// is only ever trimmed, because Redis keeps blocks that XDEL has emptied.
 #[test]
 fn long_streams_change_alike() {
     let mut rng = Rng::new(seed());

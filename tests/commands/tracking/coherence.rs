@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// A client that keeps what it reads, as a caching client does, from what comes on its connection alone.
+/// A client-side cache that is updated only by what arrives on its connection.
 struct Cache {
     client: Client,
-    /// Which keys the next replies are about.
+    /// The keys of each pending request.
     asked: VecDeque<Vec<usize>>,
     values: BTreeMap<usize, Reply>,
 }
@@ -40,16 +40,16 @@ impl Cache {
         self.client.conn.send_raw(&bytes).expect("a server that reads");
     }
 
-    /// Takes in one reply or message; the last keys it names, if it is a message.
+    /// Processes one reply or invalidation. Returns the invalidated keys, if any.
     fn take_in(&mut self) -> Vec<String> {
         match self.client.conn.read().expect("something") {
             push @ Reply::Push(_) => {
-                let told = keys_of(&push);
-                for key in &told {
+                let invalidated = keys_of(&push);
+                for key in &invalidated {
                     let number = key.strip_prefix("key:").and_then(|number| number.parse().ok());
                     number.map(|number: usize| self.values.remove(&number));
                 }
-                told
+                invalidated
             }
             reply => {
                 let asked = self.asked.pop_front().expect("a question");
@@ -66,8 +66,8 @@ impl Cache {
     }
 }
 
-/// Readers keep values, writers change them all the while; in the end nobody holds an old one. Messages that overtake the reply to which they
-/// belong, or get lost, would leave one behind.
+/// Readers cache values while writers keep changing them, and no cache may end up stale. An invalidation that is lost,
+/// or overtakes the reply to the read, would leave a stale value.
 #[test]
 fn no_cache_keeps_an_old_value() {
     let seed = seed();
@@ -107,7 +107,7 @@ fn write(server: &Server, writer: u64, mut rng: Rng, hot: usize, end: Instant) {
     }
 }
 
-/// Reads until nobody writes any more, and a little beyond: so something is left in the end.
+/// Reads until shortly after the writers stop, so that the cache is not empty at the end.
 fn read(server: &Server, mut rng: Rng, hot: usize, done: &AtomicBool) -> Cache {
     let client = Client::tracking(server, "");
     let mut cache = Cache { client, asked: VecDeque::new(), values: BTreeMap::new() };
@@ -124,7 +124,7 @@ fn read(server: &Server, mut rng: Rng, hot: usize, done: &AtomicBool) -> Cache {
 
 fn settle_caches(server: &Server, shards: usize, caches: Vec<Cache>, hot: usize) {
     let mut other = Client::resp2(server);
-    // Those that expire soon are gone then.
+    // Wait until the keys with a short TTL have expired.
     let far = |reply: Reply| reply.int() < 0;
     wait_until("nothing expires any more", || (0..hot).all(|n| far(other.cmd(&format!("PTTL {}", key(n))))));
     let now: Vec<Reply> = {
@@ -133,7 +133,7 @@ fn settle_caches(server: &Server, shards: usize, caches: Vec<Cache>, hot: usize)
     };
     let mut kept = 0;
     for mut cache in caches {
-        // One message more from each core: what was told before is here then.
+        // Trigger one more invalidation from each shard, so that all earlier ones have arrived.
         let last = last_keys(shards);
         for key in &last {
             cache.client.send(&format!("GET {key}"));

@@ -1,4 +1,4 @@
-//! Keys that go without a command that names them, and keys that are forgotten.
+//! Invalidation of keys that are flushed, expired or evicted, or dropped from the tracking table.
 
 use super::harness::{Client, KEYS, everywhere, flush_message, key, keys, last_keys, launch};
 use crate::common::conn::Reply;
@@ -20,7 +20,7 @@ fn a_flush_is_told_once() {
             for client in &mut clients {
                 assert_eq!(client.push(), flush_message(), "{flush}");
             }
-            // What was read before is forgotten.
+            // A flush clears the tracking table.
             for n in 0..KEYS {
                 other.ok(&format!("SET {} v", key(n)));
             }
@@ -29,7 +29,7 @@ fn a_flush_is_told_once() {
                 assert_eq!(clients[6].told_of(shards), last_keys(shards));
             }
         }
-        // In a block it follows the reply.
+        // In a block, the invalidation follows the reply.
         let client = &mut clients[0];
         for line in ["MULTI", "SET a 1", "FLUSHALL", "SET b 1"] {
             client.ok(line);
@@ -48,7 +48,7 @@ fn expired_keys_are_told() {
         let mut noloop = Client::tracking(server, "NOLOOP");
         let mut broadcast = Client::tracking(server, "BCAST NOLOOP PREFIX key:");
         let mut other = Client::resp2(server);
-        // Nobody looks at them.
+        // No client accesses the keys, so active expiry removes them.
         for n in 0..KEYS {
             other.ok(&format!("SET {} v PX 500", key(n)));
         }
@@ -57,7 +57,7 @@ fn expired_keys_are_told() {
         assert_eq!(client.told_of(KEYS), keys());
         assert_eq!(noloop.told_of(KEYS), keys());
         assert_eq!(broadcast_counts(&mut broadcast, 2 * KEYS), keys().into_iter().map(|key| (key, 2)).collect());
-        // The client that meets them is told behind its reply.
+        // A client that triggers lazy expiry gets the invalidation after its reply.
         other.ok("DEBUG SET-ACTIVE-EXPIRE 0");
         let expire = |other: &mut Client, client: &mut Client, key: &str| {
             other.ok(&format!("SET {key} v PX 20"));
@@ -71,16 +71,16 @@ fn expired_keys_are_told() {
             client.send(&format!("GET {key}"));
             assert_eq!(client.conn.read().unwrap(), Reply::Null);
             assert_eq!(client.told(), *std::slice::from_ref(&key));
-            // It has read again that there is nothing.
+            // Its read of the missing key is tracked again.
             other.ok(&format!("SET {key} v"));
             assert_eq!(client.told(), [key]);
-            // With NOLOOP it need not be told of what it has seen itself.
+            // With NOLOOP, an expiry that the client triggers itself is not reported.
             let key = format!("loop:{n}");
             expire(&mut other, &mut noloop, &key);
             assert!(noloop.cmd(&format!("GET {key}")).is_nil());
         }
         noloop.heard_nothing(&mut other, shards);
-        // To who broadcasts, expiry is nobody's change.
+        // For a BCAST client, an expiry never counts as its own change.
         for n in 0..4 {
             let key = format!("key:late:{n}");
             expire(&mut other, &mut client, &key);
@@ -92,7 +92,7 @@ fn expired_keys_are_told() {
     });
 }
 
-/// How often each key is told in the next messages, which are to name so many.
+/// Reads invalidations until `total` keys have arrived, and returns the count for each key.
 fn broadcast_counts(client: &mut Client, total: usize) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     let mut seen = 0;
@@ -121,7 +121,8 @@ fn evicted_keys_are_told() {
     });
 }
 
-/// What clients are told of an evicted key may take more memory than the key did. That evicts no more keys, of which they would be told as well.
+/// The invalidations for an evicted key may use more memory than the key did. They must not cause further evictions,
+/// which would cascade.
 #[test]
 fn telling_of_evicted_keys_does_not_empty_the_node() {
     const KEYS: i64 = 1000;
@@ -137,7 +138,7 @@ fn telling_of_evicted_keys_does_not_empty_the_node() {
         }
         let limit = info_number(&mut other.conn, "used_memory") - EXCESS_BYTES;
         other.ok(&format!("CONFIG SET maxmemory {limit}"));
-        // Not by INFO: while it is answered, it takes as much memory as half of these keys.
+        // Do not poll INFO: answering it takes as much memory as half of these keys.
         let mut left = KEYS;
         wait_until("eviction has ended", || {
             std::mem::replace(&mut left, other.cmd("DBSIZE").int()) == left && left < KEYS
@@ -147,15 +148,15 @@ fn telling_of_evicted_keys_does_not_empty_the_node() {
             other.ok("GET missing");
             info_number(&mut other.conn, "used_memory") <= limit
         });
-        // How many go for what is told of the first ones is a matter of time; without the mend it was all of them.
+        // The exact number of evictions depends on timing. A cascade would evict all keys.
         assert!((KEYS / 2..KEYS).contains(&left), "{left} of {KEYS} keys are left with {shards} shards {how}");
     }
 }
 
-/// What eviction leaves out of its sum is there again once clients have read what they are told, or are gone.
+/// Invalidation memory is exempt from eviction only until the clients read the messages or disconnect.
 #[test]
 fn what_tells_of_evicted_keys_is_uncounted_until_it_has_left() {
-    // More than sockets take, and less than is told one by one.
+    // More than the socket buffers hold, but below the limit at which invalidations collapse into a flush message.
     const LARGE_KEYS: usize = 14;
     for shards in ["1", "2", "4"] {
         let server = launch(Launch::basalt().args(&["--maxmemory-policy", "allkeys-random"]), shards);
@@ -181,7 +182,7 @@ fn what_tells_of_evicted_keys_is_uncounted_until_it_has_left() {
     }
 }
 
-/// Who does not read takes only so much memory by what others do, and hears that any key may have changed once it has read on.
+/// A client that does not read holds a bounded amount of invalidations. When it resumes, it gets a flush message.
 #[test]
 fn changes_that_nobody_takes() {
     const CHANGES: usize = 100;
@@ -218,15 +219,15 @@ fn the_table_has_a_limit() {
         while told.len() < 200 - left {
             told.extend(client.told());
         }
-        // The others are told when they change, and all are told once.
+        // The remaining keys are invalidated when they change, and each key only once.
         for n in 0..200 {
             other.ok(&format!("SET {} v", key(n)));
         }
         for key in client.told_of(left) {
-            assert!(told.insert(key.clone()), "{key} is told twice");
+            assert!(told.insert(key.clone()), "{key} is invalidated twice");
         }
         assert_eq!(told.len(), 200);
-        // A limit that is lowered is met without a further command, and none is none.
+        // Lowering the limit takes effect without a further command, and 0 means no limit.
         other.ok("CONFIG SET tracking-table-max-keys 0");
         for n in 0..200 {
             client.ok(&format!("GET {}", key(n)));

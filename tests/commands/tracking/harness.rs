@@ -1,10 +1,10 @@
-//! Clients that track, and running a scenario on several servers.
+//! Test helpers: a tracking client, and a runner that repeats a scenario on several servers.
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::{Launch, Server, shard_of};
 use std::collections::{BTreeSet, VecDeque};
 
-/// Enough keys for several on each core.
+/// Enough keys for several on each shard.
 pub const KEYS: usize = 24;
 
 pub fn launch(server: Launch, shards: &str) -> Server {
@@ -29,7 +29,7 @@ pub fn keys() -> BTreeSet<String> {
     (0..KEYS).map(key).collect()
 }
 
-/// A connection whose messages are kept apart from its replies.
+/// A connection that separates push messages from replies.
 pub struct Client {
     pub conn: Conn,
     pub pushes: VecDeque<Reply>,
@@ -46,7 +46,7 @@ impl Client {
         client
     }
 
-    /// A client of RESP3 that tracks in this way.
+    /// Returns a RESP3 client with tracking enabled with the options in `how`.
     #[track_caller]
     pub fn tracking(server: &Server, how: &str) -> Client {
         let mut client = Client::resp3(server);
@@ -62,7 +62,7 @@ impl Client {
         self.conn.send(&line.split_whitespace().collect::<Vec<_>>()).expect("a server that reads");
     }
 
-    /// The next reply; messages before it are kept.
+    /// Returns the next reply, and queues any pushes that precede it.
     #[track_caller]
     pub fn reply(&mut self) -> Reply {
         loop {
@@ -86,7 +86,7 @@ impl Client {
         reply
     }
 
-    /// The error text that a command is refused with.
+    /// Runs a command that must fail, and returns the error text.
     #[track_caller]
     pub fn refused(&mut self, line: &str) -> String {
         match self.cmd(line) {
@@ -95,7 +95,7 @@ impl Client {
         }
     }
 
-    /// The next message.
+    /// Returns the next push message.
     #[track_caller]
     pub fn push(&mut self) -> Reply {
         self.pushes.pop_front().unwrap_or_else(|| {
@@ -105,26 +105,26 @@ impl Client {
         })
     }
 
-    /// The keys of the next message.
+    /// Returns the keys of the next invalidation.
     #[track_caller]
     pub fn told(&mut self) -> Vec<String> {
         keys_of(&self.push())
     }
 
-    /// The keys of the next messages, until so many have come; none twice.
+    /// Reads invalidations until `count` keys have arrived, and asserts that none repeats.
     #[track_caller]
     pub fn told_of(&mut self, count: usize) -> BTreeSet<String> {
         let mut all = BTreeSet::new();
         while all.len() < count {
             for key in self.told() {
-                assert!(all.insert(key.clone()), "{key} is told twice");
+                assert!(all.insert(key.clone()), "{key} is invalidated twice");
             }
         }
         assert_eq!(all.len(), count, "{all:?}");
         all
     }
 
-    /// Reads every key, one way or another.
+    /// Reads every key, with a mix of commands.
     #[track_caller]
     pub fn read_all(&mut self) {
         for n in 0..KEYS / 2 {
@@ -134,7 +134,8 @@ impl Client {
         self.ok(&format!("MGET {}", rest.join(" ")));
     }
 
-    /// Fails if anything was told so far. `other` changes a key on each core that this client has read, which is told last.
+    /// Asserts that no invalidation is pending. `other` changes a tracked marker key on each shard, and the markers
+    /// must be the next invalidations.
     #[track_caller]
     pub fn heard_nothing(&mut self, other: &mut Client, shards: usize) {
         let last = last_keys(shards);
@@ -149,13 +150,13 @@ impl Client {
     }
 }
 
-/// One key of each core that no scenario uses otherwise.
+/// Returns one marker key per shard, which no scenario uses otherwise.
 pub fn last_keys(shards: usize) -> BTreeSet<String> {
     let on = |shard| (0..).map(|n| format!("last:{n}")).find(|key| shard_of(key.as_bytes(), shards) == shard);
     (0..shards).filter_map(on).collect()
 }
 
-/// The keys of an invalidation message; that of a flush has a null instead.
+/// Returns the keys of an invalidation message. A flush message has a null instead.
 #[track_caller]
 pub fn keys_of(push: &Reply) -> Vec<String> {
     let items = push.items();

@@ -1,8 +1,8 @@
-//! Client-side caching. Every scenario runs against redis-server and against Basalt with one, two and four shards, with the same
-//! assertions; what only one of them promises says so.
+//! Tests of client-side caching. Every scenario runs with the same assertions against redis-server and against Basalt
+//! with one, two and four shards. Exceptions are marked.
 //!
-//! That nothing is told cannot be waited for. So a client that must not hear of something is told of something else afterwards, which
-//! takes the same way: the first message it gets must be that.
+//! A test cannot wait for the absence of a message. It instead triggers a marker invalidation that takes the same path,
+//! and asserts that the marker is the first message to arrive.
 
 mod broadcast;
 mod coherence;

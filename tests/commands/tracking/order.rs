@@ -119,7 +119,7 @@ fn before_a_message_to_the_target_of_a_redirection() {
     });
 }
 
-/// The reader polls another key while the write happens, so its replies are under way when the invalidation comes.
+/// The reader polls another key during the write, so its replies are in flight when the invalidation arrives.
 #[test]
 fn before_a_reply_that_shows_the_write() {
     everywhere(|server, _| {
@@ -159,7 +159,7 @@ fn before_the_reply_to_a_command_that_is_sent_after_the_write() {
         for mode in ["", "BCAST PREFIX key:"] {
             rounds(server, &mut readers(server, mode), |reader, writer, how, key| {
                 reader.ok(&format!("GET {key}"));
-                // What the rounds of the other readers have caused.
+                // Discard the invalidations caused by the other readers' rounds.
                 reader.pushes.clear();
                 run(writer, how, [&format!("SET {key} new"), &format!("SET other:{key} new")]);
                 reader.ok("PING");
@@ -187,7 +187,7 @@ fn of_a_clients_own_write_before_its_next_reply() {
     });
 }
 
-/// Redis 7.0 does not track the keys that a script has not declared, so it takes no part.
+/// Redis 7.0 does not track keys that a script has not declared, so this runs only on Basalt.
 #[test]
 fn a_key_that_is_read_after_a_write_in_one_block_or_script_stays_tracked() {
     for shards in ["1", "4"] {

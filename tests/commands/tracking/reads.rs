@@ -1,4 +1,4 @@
-//! What was read is told when it changes.
+//! Default tracking mode: a key that was read is invalidated when it changes.
 
 use super::harness::{Client, KEYS, everywhere, flush_message, key, keys, launch};
 use crate::common::conn::{Reply, encode};
@@ -19,7 +19,7 @@ fn a_key_that_was_read_is_told_once() {
             }
             assert_eq!(client.told_of(KEYS), keys());
             assert_eq!(info_number(&mut other.conn, "tracking_total_keys"), 0);
-            // They are not remembered any more.
+            // The keys are not tracked after their invalidation.
             let pairs: Vec<String> = (0..KEYS).map(|n| format!("{} w", key(n))).collect();
             other.ok(&format!("MSET {}", pairs.join(" ")));
             client.heard_nothing(&mut other, shards);
@@ -35,7 +35,7 @@ fn every_reader_is_told() {
         let mut other = Client::resp2(server);
         assert_eq!(info_number(&mut other.conn, "tracking_total_items"), 20 * KEYS as u64);
         assert_eq!(info_number(&mut other.conn, "tracking_clients"), 20);
-        // Some leave, and nobody minds.
+        // Disconnecting some readers does not affect the others.
         clients.truncate(15);
         let pairs: Vec<String> = (0..KEYS).map(|n| format!("{} v", key(n))).collect();
         other.ok(&format!("MSET {}", pairs.join(" ")));
@@ -50,7 +50,7 @@ fn which_commands_read_and_which_change() {
     everywhere(|server, shards| {
         let mut client = Client::tracking(server, "");
         let mut other = Client::resp2(server);
-        // Reads, of keys that are there or not, refused or not.
+        // Reads are tracked whether or not the key exists, and even if they fail.
         other.ok("SET {t}a text");
         for read in ["GET {t}a", "EXISTS {t}a", "TTL {t}a", "OBJECT ENCODING {t}a", "MEMORY USAGE {t}a", "DUMP {t}a"] {
             client.ok(read);
@@ -63,13 +63,13 @@ fn which_commands_read_and_which_change() {
             assert_eq!(client.told(), ["{t}none"], "{read}");
             other.ok("DEL {t}none");
         }
-        // Writes that also read are no reads.
+        // Writes that also return data are not tracked as reads.
         for write in ["GETDEL {t}w", "GETEX {t}w", "SETRANGE {t}w 0 x", "GETSET {t}w x", "INCR {t}n"] {
             client.ok(write);
         }
         other.ok("MSET {t}w 1 {t}n 1");
         client.heard_nothing(&mut other, shards);
-        // Changes.
+        // Commands that change the key.
         for change in [
             "APPEND {t}a x",
             "EXPIRE {t}a 100",
@@ -89,14 +89,14 @@ fn which_commands_read_and_which_change() {
             other.ok(change);
             assert_eq!(client.told(), ["{t}a"], "{change}");
         }
-        // No changes.
+        // Commands that leave the key unchanged.
         other.ok("SET {t}a v");
         client.ok("GET {t}a");
         for nothing in ["SETNX {t}a w", "SET {t}a w NX", "PERSIST {t}a", "GETEX {t}a", "TOUCH {t}a", "DEL {t}nothing"] {
             other.ok(nothing);
         }
         client.heard_nothing(&mut other, shards);
-        // Databases are not told apart.
+        // Tracking ignores the database number.
         other.ok("SELECT 3");
         other.ok("SET {t}a v");
         assert_eq!(client.told(), ["{t}a"]);
@@ -114,13 +114,13 @@ fn own_changes_follow_their_reply() {
             assert_eq!(client.conn.read().unwrap(), Reply::Simple(b"OK".to_vec()));
             assert_eq!(client.told(), [key]);
         }
-        // Over several cores.
+        // Across several shards.
         client.read_all();
         let pairs: Vec<String> = (0..KEYS).map(|n| format!("{} v", key(n))).collect();
         client.send(&format!("MSET {}", pairs.join(" ")));
         assert_eq!(client.conn.read().unwrap(), Reply::Simple(b"OK".to_vec()));
         assert_eq!(client.told_of(KEYS), keys());
-        // In the middle of a pipeline, where all is on one core.
+        // In the middle of a pipeline on a single shard.
         let pipeline = ["GET p", "SET p 1", "GET p", "PING"].map(|line| line.split(' ').collect::<Vec<_>>());
         client.conn.send_raw(&pipeline.iter().flat_map(|words| encode(words)).collect::<Vec<_>>()).unwrap();
         let replies: Vec<Reply> = (0..5).map(|_| client.conn.read().unwrap()).collect();
@@ -134,7 +134,7 @@ fn own_changes_follow_their_reply() {
     });
 }
 
-/// In quadratic time this would take minutes.
+/// A quadratic implementation would take minutes.
 #[test]
 fn very_many_own_changes() {
     const COUNT: usize = 200_000;
@@ -155,7 +155,7 @@ fn a_block_is_told_behind_its_reply() {
     everywhere(|server, shards| {
         let mut client = Client::tracking(server, "");
         let mut other = Client::resp2(server);
-        // On one core, on another one, on several.
+        // Keys on the local shard, on another shard, and on several.
         for spread in ["{a}", "{b}", "{c}", "{d}", ""] {
             let (one, two) = (format!("{spread}one"), format!("{spread}two"));
             client.ok("MULTI");
@@ -166,7 +166,7 @@ fn a_block_is_told_behind_its_reply() {
             assert!(matches!(client.conn.read().unwrap(), Reply::Array(replies) if replies.len() == 4), "{spread}");
             assert_eq!(client.told(), *std::slice::from_ref(&one), "{spread}");
             other.ok(&format!("MSET {one} x {two} x"));
-            assert_eq!(client.told(), [two], "{spread}: what was read in the block is remembered");
+            assert_eq!(client.told(), [two], "{spread}: keys read in the block are tracked");
         }
         client.heard_nothing(&mut other, shards);
     });
@@ -184,7 +184,7 @@ fn noloop() {
         let pairs: Vec<String> = (KEYS / 2..KEYS).map(|n| format!("{} v", key(n))).collect();
         client.ok(&format!("MSET {}", pairs.join(" ")));
         client.heard_nothing(&mut other, shards);
-        // What it changed is forgotten all the same, and what others change is told.
+        // The client's own changes still end tracking of the key. Changes by others are reported.
         other.ok("SET key:1 v");
         client.heard_nothing(&mut other, shards);
         client.read_all();
@@ -192,7 +192,7 @@ fn noloop() {
             other.ok(&format!("SET {} v", key(n)));
         }
         assert_eq!(client.told_of(KEYS), keys());
-        // A flush is told in any case.
+        // A flush is always reported.
         client.send("FLUSHALL");
         assert_eq!(client.conn.read().unwrap(), Reply::Simple(b"OK".to_vec()));
         assert_eq!(client.push(), flush_message());
@@ -227,7 +227,7 @@ fn optin() {
         run(&["CLIENT CACHING yes", "GET", "GET a"], &[]);
         run(&["CLIENT CACHING yes", "CLIENT CACHING", "GET a"], &["a"]);
         run(&["CLIENT CACHING yes", "CLIENT NOSUCH", "GET a"], &[]);
-        // A block as a whole, wherever its keys are.
+        // CLIENT CACHING applies to a whole block, whichever shards own its keys.
         run(&["CLIENT CACHING yes", "MULTI", "GET a", "GET b", "EXEC", "GET c"], &["a", "b"]);
         run(&["CLIENT CACHING yes", "MULTI", "GET {x}d", "NOSUCH", "EXEC", "GET a"], &[]);
         run(&["CLIENT CACHING yes", "MULTI", "GET {x}d", "GET {x}e", "EXEC", "GET {x}d"], &["{x}d", "{x}e"]);
@@ -270,7 +270,7 @@ fn resp2_hears_nothing_on_its_own_connection() {
         for n in 0..KEYS {
             assert_eq!(client.cmd(&format!("ECHO {n}")).text(), n.to_string());
         }
-        // From now on it does.
+        // After HELLO 3 it receives invalidations.
         client.ok("GET key:1");
         client.ok("HELLO 3");
         other.ok("SET key:1 v");
@@ -292,7 +292,7 @@ fn messages_pass_client_reply_off() {
             other.ok(&format!("SET {} v", key(n)));
         }
         assert_eq!(client.told_of(KEYS), keys());
-        // Its own changes as well.
+        // Its own changes are reported too.
         client.send("GET key:1");
         client.send("SET key:1 v");
         assert_eq!(client.told(), ["key:1"]);

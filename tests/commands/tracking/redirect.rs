@@ -1,11 +1,11 @@
-//! REDIRECT, to clients of any core.
+//! Tracking with REDIRECT, to clients on any shard.
 
 use super::harness::{Client, KEYS, everywhere, info, key, keys, launch, words};
 use crate::common::conn::Reply;
 use crate::common::{Launch, Server, line_field, wait_until};
 use std::collections::BTreeSet;
 
-/// Several clients that nobody talks to otherwise, so that they are on all cores.
+/// Opens enough otherwise idle clients to cover all shards.
 fn targets(server: &Server, how: &[&str]) -> Vec<Client> {
     let mut targets: Vec<Client> = (0..8).map(|_| Client::resp2(server)).collect();
     for target in &mut targets {
@@ -27,11 +27,11 @@ fn redirected_to_resp3() {
                 other.ok(&format!("SET {} v", key(n)));
             }
             assert_eq!(target.told_of(KEYS), keys());
-            // The null is one of the protocol of the client that tracks.
+            // The null is encoded in the tracking client's protocol.
             other.ok("FLUSHALL");
             let null = Reply::Push(vec![Reply::Bulk(b"invalidate".to_vec()), Reply::NilBulk]);
             assert_eq!(target.push(), null);
-            // Its own changes are told to the other one, and nothing to itself.
+            // The client's own changes go to the target, and nothing goes to the client itself.
             client.read_all();
             client.ok("MSET key:1 1 key:2 2 key:3 3");
             assert_eq!(target.told_of(3).len(), 3);
@@ -56,7 +56,7 @@ fn redirected_to_a_subscriber_of_resp2() {
         for mut target in targets(server, &[]) {
             let id = target.id();
             client.ok(&format!("CLIENT TRACKING ON REDIRECT {id}"));
-            // Before it has subscribed, it is not told.
+            // The target receives nothing before it subscribes.
             client.read_all();
             for n in 0..KEYS {
                 other.ok(&format!("SET {} v", key(n)));
@@ -74,7 +74,7 @@ fn redirected_to_a_subscriber_of_resp2() {
             assert_eq!(told, keys());
             other.ok("FLUSHDB");
             assert_eq!(target.reply(), message(Reply::Null));
-            // Broadcasts go the same way.
+            // BCAST invalidations are redirected too.
             client.ok("CLIENT TRACKING OFF");
             client.ok(&format!("CLIENT TRACKING ON BCAST PREFIX key: REDIRECT {id}"));
             other.ok("MSET {t}x 1 key:{t}b 1 key:{t}a 2");
@@ -119,7 +119,7 @@ fn a_broken_redirection_is_told() {
             }
             drop(target);
             wait_until("it is gone", || other.cmd(&format!("CLIENT LIST ID {id}")).text().is_empty());
-            // Nothing is known of it before a message is lost.
+            // The broken redirection is not noticed until a message is lost.
             assert_eq!(info(&mut client), (words(&["on"]), id, words(&[])));
             let lost = Reply::Push(vec![Reply::Bulk(b"tracking-redir-broken".to_vec()), Reply::Int(id)]);
             for n in 0..KEYS {
@@ -136,7 +136,7 @@ fn a_broken_redirection_is_told() {
     });
 }
 
-/// Its last reply may take its time to leave, and what is said to it then is lost.
+/// A target counts as gone after QUIT, even while its last reply is being sent. Messages to it would be lost.
 #[test]
 fn a_target_that_has_quit_is_gone() {
     for shards in ["1", "2", "4"] {

@@ -1,4 +1,4 @@
-//! What CLIENT TRACKING and its like answer, and what is shown of it.
+//! The replies of CLIENT TRACKING and related commands, and how tracking state is reported.
 
 use super::harness::{Client, everywhere, info, words};
 use crate::common::{info_number, line_field, wait_until};

@@ -1,4 +1,4 @@
-//! The bitmap group.
+//! Generates bitmap commands.
 
 use super::set_some_value;
 use crate::common::conn::Reply;

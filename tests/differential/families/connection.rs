@@ -1,4 +1,4 @@
-//! Connection commands, unknown commands, wrong numbers of arguments, and bytes that are no request.
+//! Generates connection commands, unknown commands, arity errors, and malformed requests.
 
 use crate::common::conn::{Reply, encode};
 use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, ruled, with, words};
@@ -15,7 +15,7 @@ const KNOWN: &[Known] = &[Known {
     },
 }];
 
-/// HELLO's reply but for what names the server and the connection.
+/// Blanks the fields of HELLO's reply that identify the server and the connection.
 fn anonymous_hello(reply: Reply) -> Reply {
     fn hide(items: &mut [(Reply, Reply)]) {
         for (name, value) in items {
@@ -38,7 +38,7 @@ fn anonymous_hello(reply: Reply) -> Reply {
     }
 }
 
-/// Every command of the families so far, for wrong numbers of arguments.
+/// The commands that are tested with a wrong number of arguments.
 const COMMANDS: [&str; 62] = [
     "APPEND",
     "BITCOUNT",
@@ -104,7 +104,7 @@ const COMMANDS: [&str; 62] = [
     "DBSIZE",
 ];
 
-/// Commands whose reply to too few arguments is the arity error, whatever follows: those with none are asked with one too many.
+/// Returns a command with too few arguments, or with too many if it needs none.
 fn wrong_arity(g: &mut Gen) -> Args {
     let command = g.rng.pick(&COMMANDS);
     match command {
@@ -114,7 +114,7 @@ fn wrong_arity(g: &mut Gen) -> Args {
         "COMMAND" => words("COMMAND nosuch"),
         _ => {
             let mut args = vec![g.spelled(command)];
-            // One argument is too few for most, and none that could be a valid request comes of it.
+            // One argument is too few for most commands. Skip those for which it could be valid.
             if !matches!(
                 command,
                 "BITCOUNT"
@@ -220,7 +220,8 @@ fn hello(g: &mut Gen) -> Args {
     words(g.rng.pick(&LINES))
 }
 
-/// A NUL byte in a line makes Redis wait for more until the line is too long; Basalt takes it as any other byte.
+/// Removes NUL bytes. In an inline request they make Redis wait until the line is too long, while Basalt treats them as
+/// ordinary bytes.
 fn without_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.retain(|byte| *byte != 0);
     bytes

@@ -1,4 +1,4 @@
-//! The generic group: existence, expiry, renaming, copies, DUMP and RESTORE, SCAN, OBJECT.
+//! Generates generic key commands: existence, expiry, renaming, copies, DUMP and RESTORE, SCAN, OBJECT.
 
 use super::{set_some_value, set_with_options};
 use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, ruled, with, words};
@@ -42,7 +42,7 @@ fn expire(g: &mut Gen) -> Args {
     args
 }
 
-/// Databases that exist in most cases; none beyond where the script's own connection looks.
+/// Returns a database number: usually one of the first four, sometimes invalid.
 fn database(g: &mut Gen) -> Vec<u8> {
     const ODD: [&str; 5] = ["16", "-1", "abc", "", "99999999999999999999"];
     if g.rng.chance(6) { g.rng.pick(&ODD).as_bytes().to_vec() } else { g.rng.below(4).to_string().into_bytes() }
@@ -104,7 +104,8 @@ fn scan(g: &mut Gen) -> Step {
     Step::Scan(options)
 }
 
-/// DUMP payloads may differ in version and compression; whether there is one may not. What they hold is checked at the end.
+/// DUMP payloads may differ in version and compression, so only the reply type is compared. Their contents are checked
+/// at the end.
 const DUMP: Compare = Compare::Kind;
 
 const RULES: &[Rule] = &[
@@ -141,7 +142,7 @@ const RULES: &[Rule] = &[
         with(words("MOVE"), [key, db])
     }),
     rule(5, |g| on_key(g, "GET")),
-    // It counts keys that have expired as long as nobody has met them.
+    // DBSIZE includes expired keys that have not been removed yet.
     ruled(1, Compare::Kind, |_| words("DBSIZE")),
     rule(1, |g| {
         let cursor = g.rng.pick(&["abc", "1x", "18446744073709551616", "1.5"]);

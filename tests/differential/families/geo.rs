@@ -1,4 +1,4 @@
-//! The geo group.
+//! Generates geo commands.
 
 use super::set_some_value;
 use crate::common::conn::Reply;
@@ -15,7 +15,7 @@ const KNOWN: &[Known] = &[Known {
                 items.sort();
                 items
             };
-            // Sorted they must be, or the order of the cells is told.
+            // Only sorted results may differ in the order of ties. Unsorted results must follow the order of the cells.
             let is_sorted =
                 |arg: &Vec<u8>| [&b"ASC"[..], b"DESC", b"COUNT"].iter().any(|word| arg.eq_ignore_ascii_case(word));
             args.iter().any(is_sorted) && sorted(there) == sorted(here)
@@ -25,7 +25,7 @@ const KNOWN: &[Known] = &[Known {
 }];
 
 const UNITS: [&str; 6] = ["m", "km", "ft", "mi", "KM", "parsec"];
-/// Where places are dense.
+/// Centres around which points cluster.
 const CITIES: [(f64, f64); 6] =
     [(13.4, 52.5), (-0.1, 51.5), (179.99, 0.01), (-179.99, -0.01), (25.0, 84.9), (-70.6, -84.0)];
 
@@ -34,12 +34,12 @@ fn on_key(g: &mut Gen, command: &str) -> Args {
     with(words(command), [key])
 }
 
-/// Few keys, so that they have many places.
+/// Returns one of a few keys, so that each has many points.
 fn key(g: &mut Gen) -> Vec<u8> {
     if g.rng.chance(12) { g.key() } else { format!("geo:{}", g.rng.below(4)).into_bytes() }
 }
 
-/// Where distances are stored. As geohashes they would all be one place.
+/// Returns a separate key for stored distances. Read as geohashes, they would all be the same point.
 fn distances_key(g: &mut Gen) -> Vec<u8> {
     format!("distances:{}", g.rng.below(3)).into_bytes()
 }
@@ -52,7 +52,7 @@ fn member(g: &mut Gen) -> Vec<u8> {
     }
 }
 
-/// Coordinates of so many digits that two places hardly are as far from a third.
+/// Returns coordinates with enough digits that ties in distance are unlikely.
 fn point(g: &mut Gen) -> Args {
     const ODD: [&str; 10] = ["180", "-180", "85.05112878", "-85.05112878", "181", "86", "abc", "", "inf", "1e300"];
     let fraction = |g: &mut Gen| g.rng.below(1_000_000_000) as f64 / 1e9;
@@ -92,7 +92,8 @@ fn unit(g: &mut Gen) -> Vec<u8> {
 #[derive(Clone, Copy, PartialEq)]
 enum Reach {
     Any,
-    /// A redis-server that finds a place twice, around the earth, and is to store it, ends with an assertion.
+    /// Continental scale at most. redis-server fails an assertion if it stores a point that a worldwide search found
+    /// twice.
     OfAContinent,
 }
 
@@ -197,7 +198,7 @@ const RULES: &[Rule] = &[
     rule(20, geoadd),
     rule(1, set_some_value),
     rule(1, |g| {
-        // Scores that are no places, each its own.
+        // Distinct scores that are not valid geohashes.
         let mut args = on_key(g, "ZADD");
         let score = [(g.rng.next() >> 8) as f64, -(g.rng.next() as f64), g.rng.next() as f64 * 1e9][g.rng.below(3)];
         args.extend([score.to_string().into_bytes(), member(g)]);

@@ -1,4 +1,4 @@
-//! The hash group, as far as Redis 7.0 has it.
+//! Generates the hash commands that Redis 7.0 has.
 
 use crate::common::conn::Reply;
 use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, ruled, with, words};
@@ -8,7 +8,7 @@ pub const FAMILY: Family =
 
 const KNOWN: &[Known] = &[
     Known {
-        reason: "a field by chance",
+        reason: "the field is random",
         matches: |args, redis, basalt| {
             args[0].eq_ignore_ascii_case(b"HRANDFIELD") && matches!((redis, basalt), (Reply::Bulk(_), Reply::Bulk(_)))
         },
@@ -21,7 +21,7 @@ const KNOWN: &[Known] = &[
     },
 ];
 
-/// Fields of a pool that is small enough to be met again.
+/// Returns a field from a pool small enough that fields repeat.
 fn field(g: &mut Gen) -> Vec<u8> {
     match g.rng.below(24) {
         0 => Vec::new(),
@@ -41,7 +41,7 @@ fn fields(g: &mut Gen, most: usize) -> Args {
     (0..count).map(|_| field(g)).collect()
 }
 
-/// Short ones mostly, so that there are hashes of both forms.
+/// Returns a value that is usually short, so that both hash encodings occur.
 fn value(g: &mut Gen) -> Vec<u8> {
     if g.rng.chance(12) { g.value() } else { g.short_value() }
 }
@@ -51,7 +51,7 @@ fn pairs(g: &mut Gen, most: usize) -> Args {
     (0..count).flat_map(|_| [field(g), value(g)]).collect()
 }
 
-/// A command on a key, and what follows.
+/// Returns `command` with a key and the arguments from `more`.
 fn on(g: &mut Gen, command: &str, more: fn(&mut Gen) -> Args) -> Args {
     let key = g.key();
     let more = more(g);
@@ -73,7 +73,7 @@ fn many(g: &mut Gen) -> Args {
 }
 
 fn scan(g: &mut Gen) -> Args {
-    // What is no plain number Redis 7.0 reads as C does, a sign and zeros before it included.
+    // Redis 7.0 parses the cursor as C does, which accepts a sign and leading zeros.
     let cursor = if g.rng.chance(10) { g.rng.pick(&["abc", "1.0", "18446744073709551616x"]) } else { "0" };
     let mut args = vec![cursor.as_bytes().to_vec()];
     for _ in 0..g.rng.below(3) {
@@ -101,21 +101,21 @@ fn random(g: &mut Gen) -> Args {
     args
 }
 
-/// Counts at the limits, but for those that would be answered with more than any memory holds.
+/// Returns an extreme count, except those whose reply would not fit in memory.
 fn edge(g: &mut Gen) -> Vec<u8> {
     const COUNTS: [&str; 7] =
         ["9223372036854775807", "-9223372036854775808", "9223372036854775808", "0", "1.5", "", "4611686018427387904"];
     g.rng.pick(&COUNTS).as_bytes().to_vec()
 }
 
-/// All fields are asked for: the same on both sides, in whatever order.
+/// Requests all fields with HRANDFIELD, so both servers return the same set.
 fn all_by_chance(g: &mut Gen) -> Args {
-    // Never spoiled: without its count it is a field by chance.
+    // This command is never mutated, because without its count it returns a random field.
     let key = g.key();
     with(words("HRANDFIELD"), [key, b"100000".to_vec()])
 }
 
-/// What concerns the limits, on both servers alike.
+/// Changes the encoding limits on both servers.
 fn special(g: &mut Gen) -> Step {
     let args = match g.rng.below(3) {
         0 => format!("CONFIG SET hash-max-listpack-entries {}", g.rng.pick(&[512, 512, 8, 0, 600])),
@@ -125,7 +125,7 @@ fn special(g: &mut Gen) -> Step {
     Step::Command(words(&args), Compare::Exact)
 }
 
-/// Fields and values of a hash in pairs, in one order whatever the form.
+/// Sorts a hash reply into (field, value) pairs, so that the encoding does not affect the order.
 fn in_pairs(reply: Reply) -> Reply {
     let Reply::Array(items) = reply else { return reply };
     let mut pairs: Vec<Reply> = items.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect();

@@ -1,4 +1,4 @@
-//! The HyperLogLog group.
+//! Generates HyperLogLog commands.
 
 use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, ruled, with, words};
 
@@ -42,7 +42,7 @@ fn special(g: &mut Gen) -> Step {
     Step::Command(words(&format!("CONFIG SET hll-sparse-max-bytes {bytes}")), Compare::Exact)
 }
 
-/// A string that is nearly one.
+/// Returns a slightly corrupted HyperLogLog.
 fn damaged(g: &mut Gen) -> Vec<u8> {
     let mut value = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\xff".to_vec();
     match g.rng.below(4) {

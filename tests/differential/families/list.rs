@@ -1,4 +1,4 @@
-//! The list group. The commands that wait do so for a moment only, or in a MULTI block, where they do not.
+//! Generates list commands. Blocking commands have very short timeouts, or run inside MULTI, where they do not block.
 
 use super::set_some_value;
 use crate::common::conn::Reply;
@@ -26,7 +26,7 @@ const KNOWN: &[Known] = &[
     },
 ];
 
-/// Few texts, so that elements are found again, and some of every kind.
+/// Returns an element, usually from a small pool so that elements repeat.
 fn element(g: &mut Gen) -> Vec<u8> {
     match g.rng.below(8) {
         0..=4 => g.rng.below(8).to_string().into_bytes(),
@@ -52,7 +52,7 @@ fn side(g: &mut Gen) -> Vec<u8> {
     }
 }
 
-/// Short, as the script waits. None that is far too long, of which Redis 7.0 says that it is negative.
+/// Returns a short timeout. Huge ones are left out, because Redis 7.0 reports them as negative.
 fn timeout(g: &mut Gen) -> Vec<u8> {
     g.rng.pick(&["0.001", "0.002", "-1", "x", "0.0001"]).as_bytes().to_vec()
 }
@@ -109,7 +109,7 @@ fn transfer(g: &mut Gen) -> Args {
     }
 }
 
-/// One that may wait.
+/// Returns a blocking command.
 fn waiting(g: &mut Gen) -> Args {
     let timeout = timeout(g);
     match g.rng.below(5) {
@@ -131,7 +131,7 @@ fn waiting(g: &mut Gen) -> Args {
     }
 }
 
-/// A block in which nothing waits, its replies compared one by one.
+/// Returns a MULTI block of blocking commands, which do not block there.
 fn special(g: &mut Gen) -> Step {
     let inside: Vec<Args> = (0..g.count(3)).map(|_| waiting(g)).collect();
     let step = |args: Args| Step::Command(args, Compare::Exact);
@@ -140,7 +140,7 @@ fn special(g: &mut Gen) -> Step {
     step(words("MULTI"))
 }
 
-/// A list beyond one node, and one beyond the compact form.
+/// Creates a list that exceeds one node or the compact encoding.
 fn fill(g: &mut Gen) -> Args {
     let key = g.key();
     let count = g.rng.pick(&[100usize, 300, 900]);

@@ -1,4 +1,5 @@
-//! One file a family of commands: what is generated, how it is compared, and which differences are meant.
+//! The command families. Each file defines the commands to generate, how replies are compared, and the intended
+//! differences.
 
 pub mod bitmap;
 pub mod connection;
@@ -19,7 +20,7 @@ pub mod zset;
 
 use crate::generator::{Args, Gen, with, words};
 
-/// A SET that leaves values of every kind behind for the other commands of a family.
+/// Returns a SET of a random kind of value, for the family's other commands to work on.
 pub fn set_some_value(g: &mut Gen) -> Args {
     let (key, value) = (g.key(), g.value());
     with(words("SET"), [key, value])

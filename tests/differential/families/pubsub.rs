@@ -1,4 +1,4 @@
-//! Pub/sub: subscriptions of every kind under both protocols, and messages from a second connection.
+//! Generates Pub/Sub commands: every kind of subscription under both protocols, and messages from a second connection.
 
 use crate::common::conn::Reply;
 use crate::generator::{Args, Compare, Family, Gen, Known, Step, with, words};
@@ -15,7 +15,7 @@ const KNOWN: &[Known] = &[
         },
     },
     Known {
-        reason: "a client's own message comes behind the reply to its PUBLISH from Redis 7.2 on",
+        reason: "a client's own message comes after the reply to its PUBLISH from Redis 7.2 on",
         matches: |args, redis, basalt| {
             args[0].to_ascii_uppercase().ends_with(b"PUBLISH") && heard_sorted(redis) == heard_sorted(basalt)
         },
@@ -29,7 +29,7 @@ fn heard_sorted(heard: &Reply) -> Option<Vec<String>> {
     Some(items)
 }
 
-/// The confirmations of one UNSUBSCRIBE without the order of their names: the counts stay where they are.
+/// Normalises the confirmations of one UNSUBSCRIBE: sorts the names and keeps the counts in place.
 fn names_sorted(heard: &Reply) -> Option<(Vec<Reply>, Vec<Reply>)> {
     let Reply::Array(items) = heard else { return None };
     let mut names = Vec::new();
@@ -73,7 +73,7 @@ fn subscription(g: &mut Gen) -> Args {
     match g.rng.below(12) {
         0..=2 => several(g, "SUBSCRIBE", channel, 1),
         3 | 4 => several(g, "PSUBSCRIBE", pattern, 1),
-        // One slot a command: of several, Redis 7.0 without a cluster asks nothing else.
+        // One channel per command, so that it has a single slot. Redis 7.0 checks slots only in cluster mode.
         5 => with(words("SSUBSCRIBE"), [channel(g)]),
         6 | 7 => several(g, "UNSUBSCRIBE", channel, 0),
         8 | 9 => several(g, "PUNSUBSCRIBE", pattern, 0),
@@ -82,7 +82,7 @@ fn subscription(g: &mut Gen) -> Args {
     }
 }
 
-/// Commands that a subscriber may or may not give, and those that ask about subscriptions.
+/// Returns an introspection command, or a command that a subscriber may or may not be allowed to run.
 fn other(g: &mut Gen) -> Args {
     const LINES: [&str; 21] = [
         "PING",
@@ -114,7 +114,7 @@ fn step(g: &mut Gen) -> Step {
     match g.rng.below(10) {
         0..=3 => Step::Talk(subscription(g)),
         4 => Step::Talk(other(g)),
-        // Its reply is another family's; here it must not count as one more that comes back.
+        // Another family compares HELLO's reply, so only its type is compared here.
         5 if g.rng.chance(4) => {
             let version = g.rng.pick(&["HELLO 2", "HELLO 3", "HELLO 3"]);
             Step::Command(words(version), Compare::Kind)

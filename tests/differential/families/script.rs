@@ -10,8 +10,8 @@ pub const FAMILY: Family =
     Family { name: "script", rules: &[], special: Some((1, step)), known: &[], check_dumps: false };
 
 /// Commands, separated by commas, whose replies are the same in all versions, under the prefix of their keys.
-/// `K` is a key, `V` a value, `M` one of a few members, `N` a small number, `ID` that of a stream entry, and `LONG` a member
-/// too long for a listpack.
+/// `K` is a key, `V` a value, `M` one of a few members, `N` a small number, `ID` that of a stream entry, and `LONG` a
+/// member too long for a listpack.
 const COMMANDS: [(&str, &str); 10] = [
     ("string", "SET K V, SET K N NX GET, GET K, INCRBY K N, APPEND K V, MSET K V K N, MGET K K, SETBIT K N 1"),
     (
@@ -44,9 +44,11 @@ const COMMANDS: [(&str, &str); 10] = [
     (ANY_TYPE, "SELECT 1, SELECT 0, SELECT 99, PING, ECHO V, PUBLISH nobody V"),
 ];
 const ANY_TYPE: &str = "";
-/// Never mixed with other types: string commands would damage the values. The rows before it are.
+/// HyperLogLog keys are never mixed with other types, because string commands would corrupt them. The rows before this
+/// one are mixed.
 const HYPERLOGLOG: &str = "hyperloglog";
-/// Never mixed either: its sorted sets are skiplists from the start, since Redis converts any that it sorts.
+/// Sortable keys are never mixed with other types. Their sorted sets start as skiplists, because Redis converts any
+/// that it sorts.
 const SORTABLE: &str = "sortable";
 const MIXED_TYPES: usize = 6;
 
@@ -151,7 +153,7 @@ impl Script {
 
     fn call(&mut self, command: Args, g: &mut Gen) {
         let operands = command.into_iter().map(|word| {
-            // Nearly all keys have a colon, and declaring what is no key does no harm.
+            // Nearly all keys contain a colon, and declaring a non-key is harmless.
             let declared = word.contains(&b':') && g.rng.below(4) < self.declared_of_four;
             let (name, list) = if declared { ("KEYS", &mut self.keys) } else { ("ARGV", &mut self.arguments) };
             list.push(word);
@@ -217,8 +219,8 @@ fn filled(g: &mut Gen, prefix: &str, commands: &str) -> Args {
     command.split(' ').map(fill).collect()
 }
 
-/// Without replies next to 2^63, whose conversion from a double C does not define, and without encodings, which differ
-/// between versions.
+/// Returns a command from another family. Excludes replies near 2^63, whose conversion from a double is undefined in C,
+/// and encodings, which differ between versions.
 fn of_other_families(g: &mut Gen) -> Args {
     loop {
         let command = transaction::exact(g);
@@ -292,7 +294,7 @@ const OTHERS: &str = "EVAL return -1, EVAL return 2 K, EVAL return M, EVAL retur
     EVALSHA M 0, FCALL M 0, SCRIPT KILL, SCRIPT FLUSH M, SCRIPT FLUSH ASYNC, SCRIPT LOAD end, SCRIPT M, FUNCTION KILL, \
     FUNCTION FLUSH M, FUNCTION LOAD return, FUNCTION LIST M, FUNCTION STATS, COMMAND GETKEYS EVAL return 2 K K V";
 
-/// Not made by rules, which sometimes spoil a command: the errors for that differ between versions.
+/// Generates a step directly. Rules sometimes mutate a command, and the resulting errors differ between versions.
 fn step(g: &mut Gen) -> Step {
     let command = match g.rng.below(200) {
         0 => {

@@ -1,4 +1,4 @@
-//! Server commands: CONFIG, COMMAND, FLUSH*, SLOWLOG, LATENCY, MEMORY, DEBUG and what surrounds them.
+//! Generates server commands: CONFIG, COMMAND, FLUSH*, SLOWLOG, LATENCY, MEMORY, DEBUG and related ones.
 
 use super::set_some_value;
 use crate::common::conn::Reply;
@@ -22,7 +22,7 @@ const KNOWN: &[Known] = &[
         },
     },
     Known {
-        reason: "Redis 7.0 wants an argument behind the name of the command whose keys are asked for, 7.2 does not",
+        reason: "COMMAND GETKEYS needs an argument after the command name in Redis 7.0, but not in 7.2",
         matches: |args, redis, _| {
             args.len() == 3
                 && args[0].eq_ignore_ascii_case(b"COMMAND")
@@ -32,7 +32,7 @@ const KNOWN: &[Known] = &[
     },
 ];
 
-/// Settings that are changed, in range and out of it, spelled well and badly.
+/// Returns a CONFIG SET whose values may be valid, out of range or malformed.
 fn config_set(g: &mut Gen) -> Args {
     const LINES: [&str; 30] = [
         "CONFIG SET maxmemory 100mb",
@@ -103,7 +103,7 @@ fn config_get(g: &mut Gen) -> Args {
     args
 }
 
-/// CONFIG GET answers in the order of a table; only the pairs count.
+/// Sorts the pairs of a CONFIG GET reply, whose order is undefined.
 fn pairs_sorted(reply: Reply) -> Reply {
     match reply {
         Reply::Array(items) => {
@@ -196,7 +196,7 @@ fn help(g: &mut Gen) -> Args {
     ]))
 }
 
-/// The sentences of a HELP are each server's own; its form is not.
+/// Keeps only the heading and footer of a HELP reply, because each server has its own text.
 fn help_heading(reply: Reply) -> Reply {
     match reply {
         Reply::Array(lines) if lines.iter().all(|line| matches!(line, Reply::Simple(_))) => {
@@ -296,7 +296,7 @@ fn command_info(g: &mut Gen) -> Args {
         "memory|usage",
         "nosuch",
     ];
-    // Without a name it would be all of a server's commands.
+    // Without a name, the reply would list all of the server's commands.
     let mut args = words("COMMAND INFO get");
     for _ in 0..g.count(3) {
         args.extend(words(g.rng.pick(&NAMES)));

@@ -1,7 +1,7 @@
-//! The set group.
+//! Generates set commands.
 //!
-//! Members that are picked at random cannot be compared, so SPOP takes all there is or nothing, and SRANDMEMBER and SPOP of some
-//! are compared by the shape of their replies, where what is taken is put back.
+//! Randomly picked members cannot be compared. SPOP therefore takes all members or none. For a partial SRANDMEMBER or
+//! SPOP, only the shape of the reply is compared, and the sets are then made equal again.
 
 use super::set_some_value;
 use crate::common::conn::Reply;
@@ -15,13 +15,13 @@ const KNOWN: &[Known] = &[Known {
     matches: |args, redis, basalt| args[0].eq_ignore_ascii_case(b"OBJECT") && is_newer_encoding(redis, basalt),
 }];
 
-/// Whether OBJECT ENCODING says what Redis says only from 7.2 on.
+/// Returns whether Basalt reports a listpack encoding that Redis has only from 7.2 on.
 pub fn is_newer_encoding(redis: &Reply, basalt: &Reply) -> bool {
     let is = |reply: &Reply, name: &[u8]| matches!(reply, Reply::Bulk(text) if text == name);
     (is(redis, b"hashtable") || is(redis, b"quicklist")) && is(basalt, b"listpack")
 }
 
-/// Mostly of few members, so that sets meet; some are integers, or nearly.
+/// Returns a member, usually from a small pool so that sets overlap. Some are integers or almost integers.
 fn member(g: &mut Gen) -> Vec<u8> {
     match g.rng.below(24) {
         0 => g.short_value(),
@@ -38,7 +38,7 @@ fn member(g: &mut Gen) -> Vec<u8> {
     }
 }
 
-/// As `member`, but an integer.
+/// Returns an integer member, usually from a small pool.
 fn integer(g: &mut Gen) -> Vec<u8> {
     match g.rng.below(12) {
         0 => g.rng.between(-70_000, 70_000).to_string().into_bytes(),
@@ -64,7 +64,7 @@ fn sadd_integers(g: &mut Gen) -> Args {
     with(with(words("SADD"), [key]), integers)
 }
 
-/// Enough to go beyond a compact form.
+/// Adds enough members to exceed a compact encoding.
 fn sadd_many(g: &mut Gen) -> Args {
     let key = g.key();
     let (first, count) = (g.rng.below(1000), 100 + g.rng.below(450));
@@ -119,7 +119,7 @@ fn sintercard(g: &mut Gen) -> Args {
     args
 }
 
-/// A count for which nothing or everything is taken, or none at all.
+/// Returns an SPOP that takes all members or none, or has an invalid count.
 fn spop(g: &mut Gen) -> Args {
     let key = g.key();
     let count = match g.rng.below(6) {
@@ -131,7 +131,7 @@ fn spop(g: &mut Gen) -> Args {
     with(words("SPOP"), [key, count])
 }
 
-/// Not so large a number that the reply is.
+/// Returns a count that cannot produce a huge reply.
 fn some_count(g: &mut Gen) -> Vec<u8> {
     const ODD: [&str; 6] = ["x", "", "-9223372036854775808", "9223372036854775807", "9223372036854775808", "0"];
     if g.rng.chance(8) {
@@ -141,13 +141,13 @@ fn some_count(g: &mut Gen) -> Vec<u8> {
     }
 }
 
-/// Several steps about one key that stands alone.
+/// Returns a sequence of steps on a key that no other rule uses.
 fn sequence(g: &mut Gen) -> Step {
     let name = format!("alone:{}", g.rng.below(4));
     let exact = |line: String| Step::Command(words(&line), Compare::Exact);
     let mut steps = vec![exact(format!("DEL {name}"))];
     match g.rng.below(4) {
-        // One member: the one that is popped.
+        // A single member, so the popped member is known.
         0 => {
             let member = member(g);
             steps.push(Step::Command(with(words("SADD"), [name.clone().into_bytes(), member]), Compare::Exact));
@@ -155,7 +155,7 @@ fn sequence(g: &mut Gen) -> Step {
             steps.push(exact(format!("SPOP {name}{}", if g.rng.chance(2) { " 1" } else { "" })));
             steps.push(exact(format!("EXISTS {name}")));
         }
-        // Some of many: how many stay, and then the rest.
+        // Pop some of many members, compare the remaining count, then pop the rest.
         1 => {
             let most = if g.rng.chance(3) { 700 } else { 40 };
             let count = 2 + g.rng.below(most);
@@ -163,7 +163,7 @@ fn sequence(g: &mut Gen) -> Step {
             let members = (0..count).map(|i| format!("{prefix}{i}").into_bytes());
             steps.push(Step::Command(with(with(words("SADD"), [name.clone().into_bytes()]), members), Compare::Exact));
             let taken = 1 + g.rng.below(count);
-            // As one block: in between the sets are not the same.
+            // Use one block, because the two servers' sets differ in between.
             steps.insert(1, exact("MULTI".to_owned()));
             for line in [format!("SPOP {name} {taken}"), format!("SCARD {name}"), format!("SPOP {name} 100000")] {
                 steps.push(exact(line));
@@ -171,7 +171,7 @@ fn sequence(g: &mut Gen) -> Step {
             steps.push(exact(format!("EXISTS {name}")));
             steps.push(Step::Command(words("EXEC"), Compare::Through(with_counts)));
         }
-        // A walk to the end in one call.
+        // A full scan in one call.
         2 => {
             let count = 1 + g.rng.below(600);
             let prefix = g.rng.pick(&["", "m"]);
@@ -185,7 +185,7 @@ fn sequence(g: &mut Gen) -> Step {
             steps.push(Step::Command(scan, Compare::Through(sorted_walk)));
             steps.push(exact(format!("DEL {name}")));
         }
-        // Expiry: a changed set keeps it, a stored one has none.
+        // Modifying a set keeps its TTL, and storing into it clears the TTL.
         _ => {
             let (member, other) = (member(g), g.key());
             let name = name.into_bytes();
@@ -206,14 +206,14 @@ fn sequence(g: &mut Gen) -> Step {
     first
 }
 
-/// The replies of a block, of each array only its length.
+/// Replaces each array in a block's replies with its length.
 fn with_counts(reply: Reply) -> Reply {
     let Reply::Array(replies) = reply else { return reply };
     let counted = |reply: Reply| if let Reply::Array(items) = reply { Reply::Int(items.len() as i64) } else { reply };
     Reply::Array(replies.into_iter().map(counted).collect())
 }
 
-/// A whole walk in one reply, whose members come in any order.
+/// Sorts the members of a single-call SSCAN reply.
 fn sorted_walk(reply: Reply) -> Reply {
     let Reply::Array(mut parts) = reply else { return reply };
     if let Some(Reply::Array(members)) = parts.get_mut(1) {
@@ -222,7 +222,7 @@ fn sorted_walk(reply: Reply) -> Reply {
     Reply::Array(parts)
 }
 
-/// SSCAN whose options or cursor are refused, or which looks at nothing.
+/// Returns an SSCAN with an invalid option or cursor, or on a missing key.
 fn odd_scan(g: &mut Gen) -> Args {
     let key = if g.rng.chance(2) { b"none".to_vec() } else { g.key() };
     let cursor = g.rng.pick(&["abc", "1x", "18446744073709551616", "1.5", " 1"]).as_bytes().to_vec();

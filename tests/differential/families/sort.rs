@@ -1,6 +1,6 @@
-//! SORT and SORT_RO over lists, sets and sorted sets, by themselves, by strings and by fields of hashes.
+//! Generates SORT and SORT_RO over lists, sets and sorted sets, ordered by element, by string keys or by hash fields.
 //!
-//! Where Redis leaves an order open (a set that is not sorted, texts that are equal), replies are compared without it.
+//! Where Redis leaves the order undefined (an unsorted set, equal strings), replies are compared without order.
 
 use super::set::is_newer_encoding;
 use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, with, words};
@@ -13,7 +13,7 @@ const KNOWN: &[Known] = &[Known {
     matches: |args, redis, basalt| args[0].eq_ignore_ascii_case(b"OBJECT") && is_newer_encoding(redis, basalt),
 }];
 
-/// Keys of one kind each, so that it is known which of them have an order.
+/// The type of a source key. Each key has a fixed type, so it is known whether its elements have an order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
     Set,
@@ -33,7 +33,7 @@ fn source(g: &mut Gen, source: Source) -> Vec<u8> {
     .into_bytes()
 }
 
-/// What is part of the names of keys, and mostly a number.
+/// Returns an element, usually a number. Elements are also used in the names of BY and GET keys.
 fn element(g: &mut Gen) -> Vec<u8> {
     match g.rng.below(40) {
         0 => format!("m{}", g.rng.below(5)).into_bytes(),
@@ -43,8 +43,8 @@ fn element(g: &mut Gen) -> Vec<u8> {
     }
 }
 
-/// Nothing beyond the range of doubles: once Redis has met that, it takes later numbers for such, too, until some system call fails otherwise. And
-/// no zero bytes, where Redis ends a text that it sorts by.
+/// Returns a sort key. It is never beyond the range of doubles, because Redis then rejects later numbers too, until a
+/// system call overwrites errno. It has no NUL bytes, at which Redis truncates sort keys.
 fn text(g: &mut Gen) -> Vec<u8> {
     let value = g.short_value();
     if value == b"1e4931" || value.contains(&0) { Vec::new() } else { value }
@@ -82,7 +82,7 @@ fn sort(g: &mut Gen) -> Step {
     let mut args = with(words(if read_only { "SORT_RO" } else { "SORT" }), [key]);
     let by = g.rng.below(4);
     let alpha = g.rng.chance(3);
-    // Equal texts, and the elements of a set.
+    // The order is undefined for equal strings and for the elements of a set.
     let open = (alpha && by == 0) || (by == 1 && from == Source::Set);
     match by {
         0 => {
@@ -113,7 +113,7 @@ fn sort(g: &mut Gen) -> Step {
     Step::Command(args, compare)
 }
 
-/// Mostly one SORT, sometimes some as one block.
+/// Returns a single SORT, or occasionally a block of several.
 fn sort_or_block(g: &mut Gen) -> Step {
     if !g.rng.chance(12) {
         return sort(g);
@@ -152,7 +152,7 @@ const RULES: &[Rule] = &[
         let (key, field, value) = (named(g, "h"), g.rng.pick(&["f", "f", "g", "other"]), weight(g));
         with(words("HSET"), [key, field.as_bytes().to_vec(), value])
     }),
-    // In the full form at once: Redis gives it to any sorted set that it sorts.
+    // Use the skiplist encoding from the start, because Redis converts any sorted set that it sorts.
     rule(3, |g| {
         let (key, score, member) = (source(g, Source::Sorted), g.small_int(), element(g));
         g.next.push_back(Step::Command(with(words("ZADD"), [key, score, member]), Compare::Exact));

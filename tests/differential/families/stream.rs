@@ -1,4 +1,4 @@
-//! The stream group. IDs are given, or follow from given ones: none may come from a clock.
+//! Generates stream commands. IDs are explicit or derived from explicit ones, and never come from the clock.
 
 use super::set_some_value;
 use crate::common::conn::Reply;
@@ -27,7 +27,7 @@ const KNOWN: &[Known] = &[
         },
     },
     Known {
-        reason: "XREADGROUP calls itself by its name from Redis 7.2 on when keys and IDs are not as many",
+        reason: "the error for unbalanced keys and IDs names XREADGROUP from Redis 7.2 on",
         matches: |_, redis, basalt| same_but_for_texts(redis, basalt),
     },
     Known {
@@ -40,7 +40,7 @@ const KNOWN: &[Known] = &[
         },
     },
     Known {
-        reason: "XADD has an error for a millisecond whose IDs are used up from Redis 7.2 on; before, it tells of whatever went wrong last",
+        reason: "XADD has its own error for an exhausted millisecond from Redis 7.2 on; 7.0 reports an unrelated earlier error",
         matches: |args, redis, basalt| {
             let is = |reply: &Reply, start: &[u8]| matches!(reply, Reply::Error(text) if text.starts_with(start));
             args[0].eq_ignore_ascii_case(b"XADD")
@@ -51,7 +51,7 @@ const KNOWN: &[Known] = &[
     },
 ];
 
-/// Whether errors are the same, or of one kind with another text; also within a block.
+/// Returns whether the replies are equal except for the wording of errors of the same kind, including inside a block.
 fn same_but_for_texts(redis: &Reply, basalt: &Reply) -> bool {
     let both = |start: &[u8]| {
         let begins = |reply: &Reply| matches!(reply, Reply::Error(text) if text.starts_with(start));
@@ -122,7 +122,7 @@ fn consumer(g: &mut Gen) -> Vec<u8> {
     g.rng.pick(&["alice", "bob", "alice", "carol", "d\0d", ""]).as_bytes().to_vec()
 }
 
-/// Either always or never over: replies must not depend on how long things take.
+/// Returns a minimum idle time that is always or never reached, so that replies do not depend on timing.
 fn min_idle(g: &mut Gen) -> Vec<u8> {
     match g.rng.below(10) {
         0 => g.rng.pick(&["-1", "abc", "", "9223372036854775807"]).as_bytes().to_vec(),
@@ -160,8 +160,8 @@ fn trim(g: &mut Gen, args: &mut Args) {
     }
 }
 
-/// A MINID that is no estimate, and behind it the end of the stream: Redis keeps blocks in which XDEL and MINID have left nothing, and so
-/// trims and fills other blocks from then on.
+/// Makes a MINID trim exact, and deletes the stream afterwards. Redis keeps blocks that XDEL and MINID have emptied, so
+/// its later trims and appends would differ.
 fn exactly(g: &mut Gen, args: &mut Args) {
     if g.rng.chance(2) {
         args.push(b"=".to_vec());
@@ -207,7 +207,7 @@ fn xadd(g: &mut Gen) -> Args {
         args.extend([g.spelled("LIMIT"), g.rng.pick(&["0", "1"]).as_bytes().to_vec()]);
     }
     let new = new_id(g);
-    // What a clock says is no good: see `special`.
+    // Clock-based IDs cannot be compared here. See `special`.
     args.push(if new == b"*" { b"5-*".to_vec() } else { new });
     fields(g, &mut args);
     args
@@ -258,7 +258,7 @@ fn xreadgroup(g: &mut Gen) -> Args {
         _ => b">".to_vec(),
     });
     let keys = args[from..from + (args.len() - from) / 2].to_vec();
-    // Sometimes one argument too few or too many: what is sent first is spoiled in place of this.
+    // Sometimes add or drop an argument here, because the generic mutation applies only to the first command sent.
     match g.rng.below(30) {
         0 => args.push(b"EXTRA".to_vec()),
         1 => drop(args.pop()),
@@ -267,7 +267,8 @@ fn xreadgroup(g: &mut Gen) -> Args {
     after_its_consumer(g, keys, &group, &consumer, args)
 }
 
-/// A read that would block, in a block where it must not; and IDs from a clock that entries are ahead of.
+/// Returns a blocking read inside MULTI, where it must not block, or a clock-based ID for a stream that is ahead of the
+/// clock.
 fn special(g: &mut Gen) -> Step {
     if g.rng.chance(2) {
         let read = if g.rng.chance(2) { xread(g) } else { xreadgroup(g) };
@@ -275,7 +276,7 @@ fn special(g: &mut Gen) -> Step {
             g.next.push_back(Step::Command(read, Compare::Exact));
         }
         if let Some(Step::Command(read, _)) = g.next.back_mut() {
-            // It is newer than the Redis of this run.
+            // The ID `+` is newer than the Redis under comparison.
             read.iter_mut().filter(|arg| *arg == b"+").for_each(|id| *id = b"$".to_vec());
             let at = if read[0] == b"XREAD" { 1 } else { 4 };
             read.splice(at..at, [b"BLOCK".to_vec(), b"1".to_vec()]);
@@ -290,7 +291,8 @@ fn special(g: &mut Gen) -> Step {
     Step::Command(with(words("XADD"), [future, first, b"field".to_vec(), g.short_value()]), Compare::Exact)
 }
 
-/// Has the consumer created before a command of its: Redis 7.0 creates it when it gets something, 7.2 at once. What comes first is a read.
+/// Creates the consumer before its command, because Redis 7.0 creates it only when it receives entries, and 7.2
+/// immediately. The command returned to run first is a read.
 fn after_its_consumer(g: &mut Gen, keys: Args, group: &[u8], consumer: &[u8], command: Args) -> Args {
     let mut first = Vec::new();
     for key in keys {
@@ -317,7 +319,7 @@ fn xclaim(g: &mut Gen) -> Args {
             2 => args.push(g.spelled("JUSTID")),
             3 => args.extend([g.spelled("RETRYCOUNT"), g.small_int()]),
             4 => args.extend([g.spelled("LASTID"), id(g)]),
-            // Long ago, or none at all, which is now.
+            // A time long ago, or an invalid one, which means now.
             5 => args
                 .extend([g.spelled("TIME"), g.rng.pick(&["1", "-5", "x", "9223372036854775807"]).as_bytes().to_vec()]),
             6 => args.extend([g.spelled("IDLE"), g.rng.pick(&["200000000", "-5", "x"]).as_bytes().to_vec()]),
@@ -355,8 +357,8 @@ fn xpending(g: &mut Gen) -> Args {
     args
 }
 
-/// XSETID with whatever arguments, and then the stream is gone: Redis 7.0 sets what 7.2 refuses. Or of a stream that never lost an
-/// entry, where all agree; then it stays.
+/// Returns an XSETID. With arbitrary arguments the stream is deleted afterwards, because Redis 7.0 accepts values that
+/// 7.2 refuses. On a stream that never lost an entry all versions agree, so the stream is kept.
 fn xsetid(g: &mut Gen) -> Args {
     let (key, fresh) = (key(g), g.rng.chance(2));
     let to = if fresh { format!("{USUAL_MS}-{}", g.rng.below(20)).into_bytes() } else { id(g) };
@@ -387,8 +389,8 @@ fn xsetid(g: &mut Gen) -> Args {
     delete
 }
 
-/// Without what a clock says: how long ago, and when, something was delivered or tried. And without what Redis 7.2 added,
-/// and the counters that [`counted_reads`] compares.
+/// Removes idle and delivery times from a reply, along with the fields that Redis 7.2 added and the counters that
+/// [`counted_reads`] compares.
 fn timeless(reply: Reply) -> Reply {
     let Reply::Array(items) = reply else { return reply };
     let mut items: Vec<Reply> = items.into_iter().map(timeless).collect();

@@ -1,4 +1,4 @@
-//! The string group.
+//! Generates string commands.
 
 use super::{set_some_value, set_with_options};
 use crate::common::conn::Reply;
@@ -6,7 +6,7 @@ use crate::generator::{Args, Compare, Family, Gen, Known, Rule, rule, ruled, wit
 
 pub const FAMILY: Family = Family { name: "string", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
-/// Of a key that has expired and that nobody has met since, Redis shows the value until its search for such keys comes by.
+/// Redis digests an expired key's value until the key is accessed or active expiry reaches it.
 const KNOWN: &[Known] = &[Known {
     reason: "DEBUG DIGEST-VALUE shows no expired values",
     matches: |args, _, basalt| {
@@ -72,7 +72,7 @@ fn lcs(g: &mut Gen) -> Args {
     args
 }
 
-/// Keys of short text, which LCS takes a square of time for.
+/// Sets a short value, because LCS takes quadratic time.
 fn set_short(g: &mut Gen) -> Args {
     let (key, value) = (g.key(), g.short_value());
     with(words("SET"), [key, value])

@@ -1,5 +1,5 @@
-//! Transactions: blocks of the other families' commands, whatever can be wrong with them, and a second connection that touches what
-//! is watched.
+//! Generates transactions: blocks of the other families' commands, every kind of error in them, and a second connection
+//! that touches watched keys.
 
 use super::{bitmap, generic, set_some_value, string};
 use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, with, words};
@@ -9,7 +9,7 @@ pub const FAMILY: Family =
 
 const KNOWN: &[Known] = &[];
 
-/// Commands whose replies differ on purpose, which the families they are from know; in a block they could not be told from others.
+/// Commands with intended reply differences. Their own families recognise these, which is not possible inside a block.
 const NOT_IN_BLOCKS: [&[u8]; 3] = [b"BITCOUNT", b"BITPOS", b"DEBUG"];
 
 /// A command over keys, of any kind.
@@ -34,7 +34,7 @@ fn queued(g: &mut Gen) -> Args {
     exact(g)
 }
 
-/// A command over keys whose reply is the same to the byte.
+/// Returns a key command whose reply must match byte for byte.
 pub fn exact(g: &mut Gen) -> Args {
     loop {
         let (args, compare) = over_keys(g);
@@ -44,7 +44,7 @@ pub fn exact(g: &mut Gen) -> Args {
     }
 }
 
-/// What is refused when it is queued, or does something there and then.
+/// Returns a command that is refused when queued, or that runs immediately.
 fn odd(g: &mut Gen) -> Args {
     // A second MULTI, and WATCH, end the block from Valkey 8 on, and not in Redis 7.0.
     const LINES: [&str; 15] = [
@@ -99,7 +99,7 @@ fn plain(line: &str) -> Step {
     Step::Command(words(line), Compare::Exact)
 }
 
-/// A whole transaction, from what it watches to what it leaves behind.
+/// Returns a whole transaction, from its WATCH to the reads that check its effects.
 fn sequence(g: &mut Gen) -> Step {
     let mut steps = Vec::new();
     if g.rng.chance(2) {
@@ -139,7 +139,7 @@ fn watch(g: &mut Gen, steps: &mut Vec<Step>) {
     }
 }
 
-/// Something that another client does, often to a key that is watched.
+/// Adds a command from another client, often on a watched key.
 fn touch(g: &mut Gen, steps: &mut Vec<Step>) {
     const WIDE: [&str; 6] = ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "SWAPDB 1 2", "SELECT 1", "SELECT 0"];
     if g.rng.chance(8) {

@@ -1,4 +1,4 @@
-//! The sorted set group.
+//! Generates sorted set commands.
 
 use super::set_some_value;
 use crate::common::conn::Reply;
@@ -9,7 +9,7 @@ pub const FAMILY: Family = Family { name: "zset", rules: RULES, special: None, k
 
 const KNOWN: &[Known] = &[
     Known {
-        reason: "ranges by name of a set with different scores have no meaning: a large one of Redis walks by them as they come",
+        reason: "lexical ranges are undefined with mixed scores, and depend on the skiplist's structure in Redis",
         matches: |args, redis, basalt| {
             let by_name = args.iter().any(|arg| arg.to_ascii_uppercase().windows(3).any(|word| word == b"LEX"));
             let mixed = args.iter().any(|arg| arg.starts_with(b"mixed"));
@@ -19,11 +19,11 @@ const KNOWN: &[Known] = &[
         },
     },
     Known {
-        reason: "scores have as few digits as tell them apart, from Redis 7.2 on",
+        reason: "scores use the shortest exact form from Redis 7.2 on",
         matches: |_, redis, basalt| same_but_for_digits(redis, basalt),
     },
     Known {
-        reason: "a timeout that is too long says so, while Redis 7.0 takes it for a negative one",
+        reason: "Redis 7.0 reports an out-of-range timeout as negative",
         matches: |args, redis, basalt| {
             args.iter().any(|arg| arg == b"1e400")
                 && *redis == Reply::Error(b"ERR timeout is negative".to_vec())
@@ -41,7 +41,7 @@ const KNOWN: &[Known] = &[
     },
 ];
 
-/// Whether the replies are the same, but that a number of 17 digits has fewer.
+/// Returns whether the replies are equal, except that Basalt may print a 17-digit number with fewer digits.
 pub fn same_but_for_digits(redis: &Reply, basalt: &Reply) -> bool {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<f64>().ok();
     match (redis, basalt) {
@@ -58,7 +58,7 @@ pub fn same_but_for_digits(redis: &Reply, basalt: &Reply) -> bool {
     }
 }
 
-/// The elements of a ZSCAN that needs one call, in the order of their names, their scores written alike.
+/// Normalises a single-call ZSCAN reply: sorts by member and formats the scores uniformly.
 fn scanned(reply: Reply) -> Reply {
     let Reply::Array(parts) = &reply else { return reply };
     let [cursor, Reply::Array(items)] = parts.as_slice() else { return reply };
@@ -90,8 +90,8 @@ fn member(g: &mut Gen) -> Vec<u8> {
     }
 }
 
-/// Never minus zero: a large set keeps its sign and a small one does not, so that a set that a redis-server restores from its own DUMP may have
-/// another digest.
+/// Returns a score other than minus zero. A large set keeps that sign and a small one does not, so even redis-server's
+/// own DUMP and RESTORE could change the digest.
 fn score(g: &mut Gen) -> Vec<u8> {
     let score = any_score(g);
     if score == b"-0" { b"0".to_vec() } else { score }
@@ -124,7 +124,7 @@ fn zadd(g: &mut Gen) -> Args {
     with(args, pairs(g, most))
 }
 
-/// Many at once, so that sets become large ones.
+/// Adds enough members to exceed the compact encoding.
 fn zadd_many(g: &mut Gen) -> Args {
     let mut args = on_key(g, "ZADD");
     let from = g.rng.below(200);
@@ -179,13 +179,14 @@ fn zrange(g: &mut Gen, mut args: Args, scores: &str) -> Args {
     args
 }
 
-/// Names of few letters, so that ranges of names hit.
+/// Returns a short member from a small alphabet, so that lexical ranges match.
 fn lex_member(g: &mut Gen) -> Vec<u8> {
     let len = g.rng.below(4);
     (0..len).map(|_| g.rng.pick(&[b'a', b'b', b'c', b'1', 0, 0xff])).collect()
 }
 
-/// Sets of one score, which may become large; or small ones of any, for which Redis is as predictable.
+/// Returns the key of a set with a single score, which may be large, or of a small set with mixed scores. Redis's
+/// lexical ranges are predictable for both.
 fn lex_key(g: &mut Gen) -> Vec<u8> {
     let kind = g.rng.pick(&["lex", "lex", "mixed"]);
     format!("{kind}:{}", g.rng.below(4)).into_bytes()
@@ -224,7 +225,7 @@ fn lex_range(g: &mut Gen) -> Args {
         "ZRANGE",
         "ZRANGESTORE lex:stored",
     ]);
-    // What changes a set is asked for only where there is one answer.
+    // Modify a set only where the result is well defined.
     let changes = ["ZREMRANGEBYLEX", "ZRANGESTORE lex:stored"].contains(&command);
     let key = if changes { format!("lex:{}", g.rng.below(4)).into_bytes() } else { lex_key(g) };
     let (min, max) = (lex_bound(g), lex_bound(g));
@@ -248,7 +249,7 @@ fn sources(g: &mut Gen, mut args: Args) -> (Args, usize) {
     (args, count)
 }
 
-/// Above zero: others make minus zero of a score.
+/// Returns a weight. Valid ones are positive, because others can turn a score into minus zero.
 fn weight(g: &mut Gen) -> Vec<u8> {
     match g.rng.below(8) {
         0 => g.rng.pick(&["inf", "1e300", "abc", "", "0x2", "1e-3"]).as_bytes().to_vec(),
@@ -299,7 +300,7 @@ fn zmpop(g: &mut Gen) -> Args {
     args
 }
 
-/// Times that are over at once, or none at all.
+/// Returns a very short or an invalid timeout.
 fn timeout(g: &mut Gen) -> Vec<u8> {
     g.rng.pick(&["0.001", "0.002", "0.001", "-1", "abc", "", "0x0.01"]).as_bytes().to_vec()
 }

@@ -1,5 +1,4 @@
-//! The ends of a replication link, played by the test: a primary that answers PSYNC with whatever the test wants, and a replica that
-//! only takes a snapshot.
+//! Fake replication peers: a primary with a scripted answer to PSYNC, and a replica that only fetches a snapshot.
 
 use crate::common::Conn;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -12,13 +11,13 @@ use std::time::Duration;
 const POLL: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The ID of every history that is made up here.
+/// The replication ID of every fake history.
 pub const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 
-/// What follows a PSYNC.
+/// The fake primary's answer to PSYNC.
 pub struct Answer {
     pub bytes: Vec<u8>,
-    /// Whether the fake primary hangs up when all is sent, or lets the replica do it.
+    /// Whether the fake primary closes the connection after sending, instead of waiting for the replica to close it.
     pub hang_up: bool,
 }
 
@@ -28,7 +27,7 @@ type Script = dyn FnMut(&str, i64) -> Answer + Send;
 pub struct FakePrimary {
     pub port: u16,
     stopping: Arc<AtomicBool>,
-    /// Links that have ended, whoever ended them.
+    /// Number of links that either side has closed.
     ended: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
@@ -73,13 +72,13 @@ impl Drop for FakePrimary {
 fn serve(stream: TcpStream, script: &Arc<Mutex<Script>>, stop: &Arc<AtomicBool>, ended: &Arc<AtomicU64>) {
     let (script, stop, ended) = (Arc::clone(script), Arc::clone(stop), Arc::clone(ended));
     std::thread::spawn(move || {
-        // A link that breaks is what these tests are about.
+        // Link errors are expected in these tests.
         drop(link(stream, &script, &stop));
         ended.fetch_add(1, Ordering::SeqCst);
     });
 }
 
-/// Answers a replica's handshake until PSYNC; the ID and the offset that it asks for.
+/// Answers a replica's handshake up to PSYNC. Returns the requested replication ID and offset.
 pub fn await_psync(conn: &mut Conn) -> io::Result<(String, i64)> {
     loop {
         let words = conn.read()?.items();
@@ -101,7 +100,7 @@ fn link(stream: TcpStream, script: &Mutex<Script>, stop: &AtomicBool) -> io::Res
     if answer.hang_up {
         return Ok(());
     }
-    // Acknowledgements, until the replica has enough.
+    // Discard acknowledgements until the replica disconnects.
     conn.set_timeout(Duration::from_millis(20));
     while !stop.load(Ordering::SeqCst) {
         match conn.skip() {
@@ -120,8 +119,8 @@ pub enum SnapshotFraming {
     EofMark,
 }
 
-/// A full resync's answer: this snapshot at this offset, then some of the stream. Behind an end mark a primary sends none before the
-/// replica has acknowledged the snapshot, for its reader may have read too far.
+/// Builds a full resync answer: the snapshot at `offset`, then `stream`. After an end mark, a real primary sends no
+/// stream until the replica acknowledges the snapshot, because the replica may read past the mark.
 pub fn full_resync(offset: i64, form: SnapshotFraming, snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
     const MARK: &str = "fedcba9876543210fedcba9876543210fedcba98";
     let mut bytes = format!("+FULLRESYNC {ID} {offset}\r\n").into_bytes();
@@ -137,20 +136,20 @@ pub fn full_resync(offset: i64, form: SnapshotFraming, snapshot: &[u8], stream: 
     bytes
 }
 
-/// The RDB that a node sends to a replica.
+/// Fetches the RDB snapshot that a node sends to a replica.
 pub fn take_snapshot(port: u16) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(b"REPLCONF capa eof capa psync2\r\n")?;
     let mut reader = BufReader::new(stream.try_clone()?);
-    // PSYNC is refused while a reply before it is still on its way.
+    // PSYNC is refused while an earlier reply is pending.
     reader.read_line(&mut String::new())?;
     stream.write_all(b"PSYNC ? -1\r\n")?;
     let header = loop {
         let mut line = String::new();
         reader.read_line(&mut line)?;
         match line.trim_end() {
-            // Bare line ends keep a replica from giving up while it waits.
+            // Bare newlines are keep-alives for the waiting replica.
             "" | "+OK" => {}
             said if said.starts_with("+FULLRESYNC") => {}
             said if said.starts_with('$') => break said[1..].to_owned(),

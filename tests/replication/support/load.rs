@@ -1,9 +1,9 @@
-//! A random write load in a thread of its own: commands of the differential families, keys of a wide pool, short and long lives,
-//! blocks, scripts, several databases, and now and then everything gone or swapped.
+//! A random write load that runs in its own thread. It mixes commands from the differential families, keys from a large
+//! pool, short and long TTLs, blocks, scripts, several databases, and occasional flushes and swaps.
 //!
-//! - what a load sends depends on its seed only, but for what is lost when its connection breaks
-//! - it outlives its server: a broken connection is made again, to the port that the load then has
-//! - a write counts as acknowledged when a reply came that is no error
+//! - The commands depend only on the seed, apart from those lost when a connection breaks.
+//! - The load outlives its server: after a broken connection it reconnects to its current port.
+//! - A write counts as acknowledged when it gets a non-error reply.
 
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Reply, Rng};
@@ -28,25 +28,25 @@ const FAMILIES: [&Family; 9] = [
 ];
 const DATABASES: usize = 4;
 const KEYS: usize = 2000;
-/// Commands that go out together, at most.
+/// Maximum commands per pipeline.
 const PIPELINE: usize = 40;
-/// A stopped server is given up after this, and tried again.
+/// Reply timeout, after which the load reconnects to a paused server.
 const REPLY_BOUND: Duration = Duration::from_millis(500);
 
-/// What a load is made of.
+/// The kinds of commands that a load includes.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
     /// FLUSHDB and SWAPDB, rarely.
     pub flush: bool,
-    /// And FLUSHALL, for which a redis-server gives up the snapshot that it is sending.
+    /// FLUSHALL, which makes a redis-server abort a snapshot that it is sending.
     pub flush_all: bool,
-    /// PFCOUNT, whose estimate a redis-server keeps in the value also where it is a replica.
+    /// PFCOUNT, whose estimate redis-server caches in the value even on a replica.
     pub counts: bool,
     /// Keys that expire within half a second.
     pub short_lives: bool,
     /// Values of some kilobytes, so that all keys together are many megabytes.
     pub large: bool,
-    /// A pause after each pipeline, for a test that wants a load and not all of the machine.
+    /// A pause after each pipeline, so that the load does not saturate the machine.
     pub pause: Duration,
 }
 
@@ -59,10 +59,10 @@ impl Mix {
         large: false,
         pause: Duration::from_millis(2),
     };
-    /// Without what empties a node.
+    /// A mix without flushes or swaps.
     pub const KEEPING: Mix = Mix { flush: false, ..Mix::ALL };
 
-    /// For a primary of this kind that replicas are to join meanwhile.
+    /// Returns a mix during which replicas can sync from a primary of this kind.
     pub fn of(primary: Kind) -> Mix {
         Mix { flush_all: primary != Kind::Redis, ..Mix::ALL }
     }
@@ -77,9 +77,9 @@ pub struct Load {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report {
-    /// Replies that are no errors.
+    /// Number of non-error replies.
     pub acknowledged: u64,
-    /// Error replies: refused, or what the families spoil on purpose.
+    /// Number of error replies, from refused or deliberately malformed commands.
     pub errors: u64,
     pub connections: u64,
 }
@@ -100,7 +100,7 @@ impl Load {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// The port for connections made from now on.
+    /// Sets the port for future connections.
     pub fn turn_to(&self, port: u16) {
         self.port.store(port, Ordering::SeqCst);
     }
@@ -126,7 +126,7 @@ impl Drop for Load {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {
-            // Its panic, if it had one, is on its own thread's output.
+            // A panic has already been printed by the load's thread.
             drop(thread.join());
         }
     }
@@ -149,7 +149,7 @@ fn drive(make: &mut Commands, port: &AtomicU16, stopping: &AtomicBool, acknowled
         };
         if round(make, open, &mut report).is_err() {
             conn = None;
-            // Blocks do not reach over connections.
+            // A block never spans two connections.
             std::thread::sleep(Duration::from_millis(10));
         }
         acknowledged.store(report.acknowledged, Ordering::SeqCst);
@@ -158,7 +158,7 @@ fn drive(make: &mut Commands, port: &AtomicU16, stopping: &AtomicBool, acknowled
     report
 }
 
-/// One pipeline, sent and answered.
+/// Sends one pipeline and reads its replies.
 fn round(make: &mut Commands, conn: &mut Conn, report: &mut Report) -> io::Result<()> {
     let (mut bytes, mut count) = (Vec::new(), 0);
     for _ in 0..1 + make.inner.rng.below(PIPELINE) {
@@ -177,18 +177,18 @@ fn round(make: &mut Commands, conn: &mut Conn, report: &mut Report) -> io::Resul
     Ok(())
 }
 
-/// The commands of a load.
+/// The command generator of a load.
 pub struct Commands {
     inner: Gen,
     mix: Mix,
 }
 
 impl Commands {
-    /// The server is only asked for some payloads that RESTORE takes.
+    /// Creates a generator. `conn` is used only to obtain payloads for RESTORE.
     pub fn new(conn: &mut Conn, seed: u64, mix: Mix) -> Commands {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis() as i64;
         let long = "compressible ".repeat(100);
-        // In a block, for other loads may be at work already.
+        // Use a block, because other loads may already be running.
         let payloads = ["", "17", "-70000", "plain text", &long].into_iter().map(|value| {
             conn.cmd("MULTI");
             conn.argv(&["SET", "payload", value]);
@@ -240,7 +240,8 @@ impl Commands {
         }
     }
 
-    /// On keys of their own: what other families make of such a value is damaged, and each server gets differently far with it before it says so.
+    /// Returns a HyperLogLog command on separate keys. Other families would corrupt the values, and servers detect
+    /// corruption at different points.
     fn hyperloglog(&mut self) -> Args {
         let [key, other, third] = [(); 3].map(|()| format!("hll:{}", self.inner.rng.below(6)).into_bytes());
         match self.inner.rng.below(8) {
@@ -255,10 +256,10 @@ impl Commands {
     }
 
     fn of_a_family(&mut self) -> Args {
-        /// Bits a megabyte behind the start: rare, or the values would be all there is.
+        /// Bit offsets near one megabyte. They are kept rare, or these values would dominate the data set.
         const FAR: [&[u8]; 4] = [b"8388600", b"8388601", b"8388607", b"8388608"];
         loop {
-            // What follows from the command before, or a new one.
+            // Continue a queued sequence, or start a new command.
             let args = match self.inner.next.pop_front() {
                 Some(Step::Command(args, _)) => args,
                 Some(_) => continue,
@@ -267,11 +268,11 @@ impl Commands {
                     family.command(&mut self.inner).0
                 }
             };
-            // A redis-server makes the string longer for a BITFIELD that then fails, and does not tell its replicas.
+            // redis-server grows the string for a BITFIELD that then fails, and does not replicate that.
             if args.iter().any(|arg| arg.eq_ignore_ascii_case(b"FAIL")) {
                 continue;
             }
-            // A load reads RESP2, and what waits has a block of the load end late.
+            // The load reads only RESP2, and blocking commands would delay its pipeline.
             const NEVER: [&str; 9] =
                 ["HELLO", "BZMPOP", "BZPOPMIN", "BZPOPMAX", "BLPOP", "BRPOP", "BLMOVE", "BLMPOP", "BRPOPLPUSH"];
             let name = String::from_utf8_lossy(&args[0]).to_ascii_uppercase();
@@ -289,7 +290,7 @@ impl Commands {
         format!("wide:{}", self.inner.rng.below(KEYS)).into_bytes()
     }
 
-    /// A write to keys of the wide pool.
+    /// Returns a write to keys from the large pool.
     fn plain(&mut self) -> Args {
         let (key, other, value) = (self.key(), self.key(), self.inner.short_value());
         let line = |line: &str| with(words(line), []);

@@ -1,4 +1,5 @@
-//! What the replication suites share: a random write load, and the comparison of nodes that ought to hold the same.
+//! Shared support for the replication suites: a random write load, and comparison of nodes that should have the same
+//! data.
 
 #![allow(dead_code, unused_imports)] // each suite uses a part
 
@@ -9,8 +10,8 @@ pub mod sync;
 pub use load::{Load, Mix};
 pub use sync::{wait_link_up, wait_synced, wait_synced_to};
 
-/// Runs one case a thread; all of them, whatever becomes of the others, and names the ones that failed. `BASALT_REPLICATION_CASES` leaves
-/// only those whose name, as a failure prints it, contains it.
+/// Runs each case in its own thread, to completion, and reports those that failed. `BASALT_REPLICATION_CASES` selects
+/// the cases whose printed name contains its value.
 #[track_caller]
 pub fn at_once<C: std::fmt::Debug + Send>(cases: Vec<C>, run: impl Fn(&C) + Sync) {
     let only = std::env::var("BASALT_REPLICATION_CASES").unwrap_or_default();

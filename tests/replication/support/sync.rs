@@ -1,4 +1,4 @@
-//! Waiting until replicas hold what their primary holds, and saying what differs when they never do.
+//! Waits until replicas have their primary's data, and reports the differences if they never do.
 
 use crate::common::node::{Info, Node};
 use crate::common::{Conn, PATIENCE, Reply, wait_up_to};
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-/// A full resync of a node under load on a busy machine.
+/// Long enough for a full resync under load on a busy machine.
 const BOUND: Duration = PATIENCE.saturating_mul(3);
 const DATABASES: usize = 16;
 
@@ -17,8 +17,8 @@ pub fn wait_link_up(replica: &Node) {
     });
 }
 
-/// Waits until every replica has all that the primary wrote, then until both hold the same keys, values and times. The primary may
-/// not be written to meanwhile, except by itself: it expires keys.
+/// Waits until every replica has reached the primary's offset and has the same keys, values and expiry times. Clients
+/// must not write to the primary meanwhile, but keys may expire.
 #[track_caller]
 pub fn wait_synced(primary: &Node, replicas: &[&Node]) {
     let ports: Vec<u16> = replicas.iter().map(|node| node.port).collect();
@@ -47,10 +47,10 @@ pub fn wait_synced_to(primary: u16, replicas: &[u16]) {
     }
 }
 
-/// What differs between the nodes just now, offsets first.
+/// Returns the current difference between the nodes, if any. Offsets are compared first.
 fn compare(primary: u16, replicas: &[u16]) -> io::Result<Option<String>> {
     let mut conn = patient(primary)?;
-    // Keys that are due go now, so that no node has to be compared in the middle of it.
+    // Remove expired keys first, so that no node is compared in the middle of expiring them.
     for db in 0..DATABASES {
         ask(&mut conn, &["SELECT", &db.to_string()])?;
         ask(&mut conn, &["KEYS", "*"])?;
@@ -109,7 +109,7 @@ fn ask(conn: &mut Conn, args: &[&str]) -> io::Result<Reply> {
 
 type Key = (usize, Vec<u8>);
 
-/// What a command tells of every key that can be seen.
+/// Runs `command` on every visible key and returns the replies.
 fn of_every_key(conn: &mut Conn, command: &str) -> io::Result<BTreeMap<Key, Reply>> {
     let mut all = BTreeMap::new();
     for db in 0..DATABASES {
@@ -126,12 +126,13 @@ fn of_every_key(conn: &mut Conn, command: &str) -> io::Result<BTreeMap<Key, Repl
     Ok(all)
 }
 
-/// Whether the node's digests are those of Redis 7.0: from 7.2 on, and so in Valkey, scores go into them in another form.
+/// Returns whether the node's digests match Redis 7.0's. From 7.2 on, and so in Valkey, scores are digested in another
+/// form.
 fn is_comparable(conn: &mut Conn) -> io::Result<bool> {
     Ok(!ask(conn, &["INFO", "server"])?.text().contains("valkey_version"))
 }
 
-/// Every key's value as digests would have it: sorted sets in full, of all others a digest each.
+/// Returns every key's value in comparable form: sorted sets in full, and a digest for all other types.
 fn values(conn: &mut Conn) -> io::Result<BTreeMap<Key, Reply>> {
     let mut all = of_every_key(conn, "TYPE")?;
     for ((db, key), value) in &mut all {
@@ -141,7 +142,7 @@ fn values(conn: &mut Conn) -> io::Result<BTreeMap<Key, Reply>> {
         let digest: [&[u8]; 3] = [b"DEBUG", b"DIGEST-VALUE", key];
         conn.send(if is_sorted_set { &request[..] } else { &digest[..] })?;
         *value = match conn.read()? {
-            // Large scores are written as whole numbers by some and with an exponent by others.
+            // Some servers print large scores as integers, and others with an exponent.
             Reply::Array(items) => Reply::Array(items.into_iter().map(of_one_form).collect()),
             digest => digest,
         };
@@ -149,18 +150,18 @@ fn values(conn: &mut Conn) -> io::Result<BTreeMap<Key, Reply>> {
     Ok(all)
 }
 
-/// Text that is a number, as Rust prints it.
+/// Normalises a numeric string to Rust's formatting.
 fn of_one_form(item: Reply) -> Reply {
     let number = std::str::from_utf8(&item.bytes()).ok().and_then(|text| text.parse::<f64>().ok());
     number.map_or(item, |number| Reply::Bulk(number.to_string().into_bytes()))
 }
 
-/// The expiry time of every key; the digest only holds whether there is one.
+/// Returns the expiry time of every key. The digest reflects only whether a key has one.
 fn times(conn: &mut Conn) -> io::Result<BTreeMap<Key, Reply>> {
     of_every_key(conn, "PEXPIRETIME")
 }
 
-/// For the message of a failure: some keys that are not the same.
+/// Lists some keys that differ, for a failure message.
 fn differences(primary: u16, replica: u16) -> String {
     let contents = |port: u16| {
         let mut conn = patient(port)?;

@@ -1,4 +1,4 @@
-//! Clients of a TLS port, and the directives.
+//! TLS client connections and the TLS directives.
 
 use super::*;
 use crate::common::server::exchange;

@@ -111,7 +111,7 @@ fn the_cluster_bus_wants_a_certificate_where_clients_need_none() {
     wait_until("they have met", || !replica.cmd(&replicate).is_error());
     wait_until("the link is up", || is_linked(&mut replica));
     let moved = |port: u16| format!("MOVED 15495 127.0.0.1:{port}");
-    wait_until("a plain client is told the plain port", || replica.cmd("GET a").text() == moved(redis.port));
+    wait_until("a plain client gets the plain port", || replica.cmd("GET a").text() == moved(redis.port));
     assert_eq!(pki.connect(basalt.port + 1, "").cmd("GET a").text(), moved(redis.port + 1));
     let _stranger = pki.connect(bus, "");
     wait_for_log(&basalt, "peer sent no certificates");

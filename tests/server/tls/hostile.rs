@@ -1,4 +1,4 @@
-//! Peers that are refused, while a good client keeps its connection.
+//! Hostile TLS peers are refused, while a well-behaved client keeps its connection.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -34,7 +34,8 @@ fn records(client: &mut ClientConnection) -> Vec<u8> {
     wire
 }
 
-/// After a handshake, sends `INCR n` and QUIT as `change` leaves their record, and waits for the end of the connection.
+/// Completes a handshake, sends `INCR n` and QUIT in a record modified by `change`, and waits for the connection to
+/// close.
 fn increment(server: &Server, mut client: ClientConnection, change: fn(&mut Vec<u8>)) {
     let mut stream = TcpStream::connect(("127.0.0.1", server.port + 1)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -48,7 +49,7 @@ fn increment(server: &Server, mut client: ClientConnection, change: fn(&mut Vec<
 
 #[track_caller]
 fn assert_closes(mut conn: Conn, wire: &[u8]) {
-    // The server may close before it has all of them.
+    // The server may close before it has read everything.
     let _ = conn.send_raw(wire);
     conn.read_to_end().expect("the server closes the connection");
 }
@@ -61,11 +62,11 @@ fn only_trusted_certificates_are_accepted() {
     let served = |name: &str| {
         VERSIONS.map(|version| pki.is_served(&server, &format!("{version} -cert {name}.crt -key {name}.key")))
     };
-    // Without extensions, OpenSSL before 3.2 makes version 1.
+    // Without extensions, OpenSSL before 3.2 creates a version 1 certificate.
     for extensions in [LEAF, ""] {
         for (by, days, is_valid) in [("foreign", 1, false), ("ca", 0, false), ("ca", 1, true)] {
             pki.issue("bob", by, &format!("{extensions} -days {days}"));
-            // One of 0 days is valid for the second in which it was made.
+            // A certificate for 0 days is valid during the second in which it was issued.
             let issued_s = basalt::base::clock::unix_ms() / 1000;
             crate::common::wait_until("it has expired", || {
                 days > 0 || basalt::base::clock::unix_ms() / 1000 > issued_s
@@ -131,7 +132,7 @@ fn half_handshakes_take_bounded_memory_and_are_closed() {
     }
     let during = info_number(&mut pki.connect(server.port + 1, ALICE), "used_memory");
     assert!(during < before + PEERS as u64 * 64 * 1024, "from {before} to {during} bytes");
-    // The limit for handshakes alone is ten seconds.
+    // The handshake timeout alone is ten seconds.
     if std::env::var_os("BASALT_TLS_SLOW").is_none() {
         server.conn().ok("CONFIG SET timeout 1");
     }

@@ -56,7 +56,7 @@ impl Pki {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// All authorities have the same subject, so that only signatures tell them apart.
+    /// Creates a certificate authority. All have the same subject, so only their signatures distinguish them.
     fn authority(&self, name: &str) {
         self.run(&format!("openssl req -x509 {NEW_KEY} -subj /CN=authority -keyout {name}.key -out {name}.crt"));
     }
@@ -102,7 +102,7 @@ impl Pki {
         client.send(&["PING"]).is_ok() && client.read().is_ok_and(|reply| reply == pong())
     }
 
-    /// All that `s_client` prints when it is given `input`, which must lead to the end of the connection.
+    /// Returns the output of `s_client` for `input`, which must make the server close the connection.
     fn transcript(&self, server: &Server, options: &str, input: &str) -> String {
         let log = fs::File::create(self.path("transcript")).unwrap();
         let mut command = self.s_client(server.port + 1, &format!("{ALICE} {options}"));
@@ -142,7 +142,7 @@ impl DerefMut for Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
