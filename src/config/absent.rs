@@ -1,8 +1,9 @@
-//! Directives of Redis that change nothing in Basalt.
+//! Redis directives that Basalt accepts but does not implement.
 //!
-//! `kept`: tuning of something that Basalt does another way or not at all; any valid value is accepted, printed and
-//! rewritten. `off`: accepted only with a value that leaves something switched off which Basalt does not have.
-//! `line`: directives that have no stored value.
+//! - `kept`: tunes something that Basalt does differently or not at all. Any valid value is accepted, reported and
+//!   rewritten.
+//! - `off`: controls a feature that Basalt lacks. Only a value that disables the feature is accepted.
+//! - `line`: has no stored value.
 
 use super::table::Change::{Runtime, Start};
 use super::table::Feature::*;
@@ -16,7 +17,7 @@ const POSITIVE_SIZE: Kind = Kind::Bytes { min: 1, max: MAX_SIGNED };
 
 type Names = &'static [&'static str];
 
-/// `names`: the name, then its aliases.
+/// Defines a directive that is stored but has no effect. `names` is the name followed by its aliases.
 const fn kept(
     names: Names,
     kind: Kind,
@@ -28,7 +29,8 @@ const fn kept(
     row(names, kind, default, change, feature, doc, Slot::Kept)
 }
 
-/// The default is the value that says off; `needs` completes "needs ..., which this version does not have".
+/// Defines a directive for an unsupported feature. The default value disables the feature. `needs` completes the error
+/// message "needs ..., which this version does not have".
 const fn off(
     names: Names,
     kind: Kind,
@@ -59,11 +61,11 @@ const fn row(
 
 #[rustfmt::skip]
 pub(super) static ABSENT: &[Directive] = &[
-    line(&["include"], "include PATH", Files, "Reads another file, or all files that a pattern names, at this place."),
-    line(&["rename-command"], "rename-command OLD NEW", Security, "Gives a command another name, or with \"\" none."),
-    line(&["user"], "user NAME RULE...", Acl, "Declares a user, with the rules of ACL SETUSER. Not together with `aclfile`."),
-    line(&["loadmodule"], "loadmodule PATH ARGUMENT...", Modules, "Refused: there are no modules."),
-    line(&["sentinel"], "sentinel ...", Sentinel, "What a Sentinel watches, and how: only for `basalt --sentinel`."),
+    line(&["include"], "include PATH", Files, "Reads another file, or all files that match a glob pattern, at this point."),
+    line(&["rename-command"], "rename-command OLD NEW", Security, "Renames a command. An empty new name (\"\") disables it."),
+    line(&["user"], "user NAME RULE...", Acl, "Declares a user, with the rules of ACL SETUSER. Cannot be combined with `aclfile`."),
+    line(&["loadmodule"], "loadmodule PATH ARGUMENT...", Modules, "Rejected: modules are not supported."),
+    line(&["sentinel"], "sentinel ...", Sentinel, "Configures what a Sentinel monitors. Valid only with `basalt --sentinel`."),
 
     line(&["list-max-ziplist-entries"], "list-max-ziplist-entries COUNT", Encodings, "No effect: Redis 3.2 dropped it."),
     line(&["list-max-ziplist-value"], "list-max-ziplist-value BYTES", Encodings, "No effect: Redis 3.2 dropped it."),
@@ -73,10 +75,10 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["array-sparse-kmax"], INT, "10", Runtime, Encodings, "No effect: there is no array type."),
     kept(&["array-sparse-kmin"], INT, "5", Runtime, Encodings, "No effect: there is no array type."),
 
-    kept(&["io-threads"], Kind::Number { min: 1, max: 128 }, "1", Start, Threads, "No effect: `shards` takes its place."),
+    kept(&["io-threads"], Kind::Number { min: 1, max: 128 }, "1", Start, Threads, "No effect: use `shards` instead."),
     kept(&["events-per-io-thread"], INT, "2", Runtime, Threads, "No effect."),
-    kept(&["io-threads-do-reads"], YES_NO, "no", Start, Threads, "No effect: every shard reads for itself."),
-    off(&["server_cpulist"], TEXT, &[""], Start, Threads, "CPU lists (start it under taskset: shards take the CPUs of its mask)"),
+    kept(&["io-threads-do-reads"], YES_NO, "no", Start, Threads, "No effect: every shard does its own I/O."),
+    off(&["server_cpulist"], TEXT, &[""], Start, Threads, "CPU lists (use taskset instead: shards run on the CPUs of the affinity mask)"),
     off(&["bio_cpulist"], TEXT, &[""], Start, Threads, "background I/O threads"),
     off(&["aof_rewrite_cpulist"], TEXT, &[""], Start, Threads, "a child process that rewrites the append-only file"),
     off(&["bgsave_cpulist"], TEXT, &[""], Start, Threads, "a child process that saves"),
@@ -92,8 +94,8 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["active-defrag-cycle-min"], Kind::Number { min: 1, max: 99 }, "1", Runtime, Memory, "No effect."),
     kept(&["active-defrag-cycle-max"], Kind::Number { min: 1, max: 99 }, "25", Runtime, Memory, "No effect."),
     kept(&["active-defrag-max-scan-fields"], Kind::Number { min: 1, max: i64::MAX }, "1000", Runtime, Memory, "No effect."),
-    kept(&["jemalloc-bg-thread"], YES_NO, "yes", Runtime, Memory, "No effect: the allocator is another."),
-    kept(&["disable-thp"], YES_NO, "yes", Start, Memory, "No effect: there is no fork that large pages would make dear."),
+    kept(&["jemalloc-bg-thread"], YES_NO, "yes", Runtime, Memory, "No effect: Basalt does not use jemalloc."),
+    kept(&["disable-thp"], YES_NO, "yes", Start, Memory, "No effect: Basalt does not fork for snapshots, so huge pages cause no copy-on-write cost."),
 
     off(&["syslog-enabled"], YES_NO, &["no"], Start, Observability, "logging to syslog"),
     kept(&["syslog-ident"], TEXT, "basalt", Start, Observability, "No effect."),
@@ -111,17 +113,17 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["rdb-del-sync-files"], YES_NO, "no", Runtime, Persistence, "No effect."),
     kept(&["sanitize-dump-payload"], Kind::Choice(&["no", "yes", "clients"]), "no", Runtime, Persistence, "No effect: payloads are always checked."),
     kept(&["aof-use-rdb-preamble"], YES_NO, "yes", Runtime, Persistence, "No effect: the append-only file always begins with RDB data."),
-    kept(&["aof-rewrite-incremental-fsync"], YES_NO, "yes", Runtime, Persistence, "No effect: it is what `rdb-save-incremental-fsync` says."),
+    kept(&["aof-rewrite-incremental-fsync"], YES_NO, "yes", Runtime, Persistence, "No effect: `rdb-save-incremental-fsync` applies instead."),
     kept(&["aof-disable-auto-gc"], YES_NO, "no", Runtime, Persistence, "No effect."),
 
-    kept(&["dual-channel-replication-enabled"], YES_NO, "no", Runtime, Replication, "No effect: a snapshot costs a primary no second connection."),
-    kept(&["repl-diskless-sync-period"], INT, "0", Runtime, Replication, "No effect: how long a snapshot waits for replicas is what `repl-diskless-sync-delay` says."),
+    kept(&["dual-channel-replication-enabled"], YES_NO, "no", Runtime, Replication, "No effect: a full sync needs no second connection."),
+    kept(&["repl-diskless-sync-period"], INT, "0", Runtime, Replication, "No effect: use `repl-diskless-sync-delay` instead."),
 
     kept(&["cluster-compatibility-sample-ratio"], Kind::Number { min: 0, max: 100 }, "0", Runtime, Cluster, "No effect."),
     kept(&["cluster-config-save-behavior"], Kind::Choice(&["sync", "best-effort"]), "sync", Runtime, Cluster, "No effect: a node that cannot save its node table keeps serving, and does not vote."),
 
-    kept(&["enable-module-command"], Kind::Choice(&["no", "yes", "local"]), "no", Start, Modules, "No effect: there is nothing to load."),
+    kept(&["enable-module-command"], Kind::Choice(&["no", "yes", "local"]), "no", Start, Modules, "No effect: modules are not supported."),
 
     kept(&["tls-dh-params-file"], TEXT, "", Runtime, Tls, "No effect: keys are exchanged over elliptic curves only."),
-    kept(&["max-new-tls-connections-per-cycle"], Kind::Number { min: 1, max: 1000 }, "1", Runtime, Tls, "No effect: handshakes get a share of each tick by time."),
+    kept(&["max-new-tls-connections-per-cycle"], Kind::Number { min: 1, max: 1000 }, "1", Runtime, Tls, "No effect: handshakes are limited by a time budget per tick."),
 ];

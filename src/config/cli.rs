@@ -1,7 +1,7 @@
-//! The command line: `basalt [file.conf] [--directive value ...] [-]`, with redis-server's rules.
+//! Command-line parsing with redis-server's rules: `basalt [file.conf] [--directive value ...] [-]`.
 //!
-//! The options are turned into lines and read as a configuration file behind the file and standard input, so that the same
-//! parser and the same errors serve all three.
+//! Options are converted to configuration lines and read after the file and standard input, so all three sources share
+//! one parser and the same errors.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -13,18 +13,19 @@ use super::directives::Config;
 use super::parse::{ConfigError, Reader};
 use crate::types::quote::{quote, split_quoted};
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Startup {
-    /// To serve with this configuration.
+    /// Run the server with this configuration.
     Serve(Box<Config>),
-    /// To print this on standard output and end with exit code 0.
+    /// Print this text to standard output and exit with code 0.
     Print(String),
-    /// To check files, with these arguments.
+    /// Run a file checker with these arguments.
     Check(Checker, Vec<OsString>),
 }
 
-/// A program that checks files, by the command `basalt check-rdb` or where the binary has a name that ends so: `redis-check-rdb`.
+/// A file checker, selected by a subcommand (`basalt check-rdb`) or by the suffix of the binary's name
+/// (`redis-check-rdb`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checker {
     Rdb,
@@ -40,7 +41,7 @@ impl Checker {
         }
     }
 
-    /// Takes the command out of the arguments, if it is there.
+    /// Returns the checker that the program name or first argument selects. A subcommand is removed from `args`.
     fn take(program: &[u8], args: &mut Vec<Vec<u8>>) -> Option<Checker> {
         let suffix = program.len().checked_sub("-check-rdb".len()).map(|at| &program[at..]);
         let by_name = suffix.and_then(|suffix| Checker::of(suffix.strip_prefix(b"-")?));
@@ -56,12 +57,12 @@ impl Checker {
 #[derive(Debug)]
 pub enum CliError {
     Config(ConfigError),
-    /// The options that end at once were misused: clap's message.
+    /// Invalid use of `--help` or `--version`. Holds clap's message.
     Usage(String),
 }
 
 impl CliError {
-    /// The exit code of the process: 1, as redis-server's.
+    /// Returns the process exit code, which is 1 as in redis-server.
     pub fn exit_code(&self) -> u8 {
         1
     }
@@ -84,12 +85,12 @@ impl From<ConfigError> for CliError {
     }
 }
 
-/// Reads the command line, program name first, and the files and standard input that it names.
+/// Parses the command line, including the program name, and reads the files and standard input that it refers to.
 pub fn from_args(args: impl IntoIterator<Item = OsString>) -> Result<Startup, CliError> {
     parse(args, &mut std::io::stdin().lock())
 }
 
-/// What the command line makes of this process.
+/// The role that the command line selects for this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Node,
@@ -97,12 +98,12 @@ enum Role {
     Checker(Checker),
 }
 
-/// Whether that is the command line of a Sentinel.
+/// Returns whether the command line starts a Sentinel.
 pub fn is_sentinel(args: impl IntoIterator<Item = OsString>) -> bool {
     take_role(args).0 == Role::Sentinel
 }
 
-/// The role, by the program's name or a first word, and the arguments that are left.
+/// Determines the role from the program name and arguments, and returns it with the remaining arguments.
 fn take_role(args: impl IntoIterator<Item = OsString>) -> (Role, Vec<Vec<u8>>) {
     let mut args: Vec<Vec<u8>> = args.into_iter().map(OsString::into_vec).collect();
     let program = if args.is_empty() { Vec::new() } else { args.remove(0) };
@@ -125,44 +126,44 @@ fn parse(args: impl IntoIterator<Item = OsString>, stdin: &mut dyn Read) -> Resu
     }
 }
 
-/// Line of `--version`, in the form of redis-server's.
+/// Returns the output of `--version`, in redis-server's format.
 pub fn version_line() -> String {
     format!("Basalt server v={} malloc=mimalloc bits={}", env!("CARGO_PKG_VERSION"), usize::BITS)
 }
 
 const EXAMPLES: &str = "\
-Every directive of the configuration file can be given as an option. Order: file, standard input, options; the last one
-that names a directive wins.
+Every directive of the configuration file can be given as an option. The file is read first, then standard
+input, then the options. The last value of a directive wins.
 
 Examples:
-  basalt                                        the default configuration
+  basalt                                        runs with the default configuration
   basalt /etc/basalt.conf --loglevel verbose
   basalt --port 7777 --maxmemory 2gb --maxmemory-policy allkeys-lfu
   basalt --bind 127.0.0.1 ::1 --shards 4 --core-endpoints yes
-  echo 'maxmemory 128mb' | basalt -             the configuration is read from standard input
-  basalt --sentinel /etc/sentinel.conf          watches other nodes, as redis-sentinel does
-  basalt --join --help                          how to start a node in the role that Sentinels give it
-  basalt --hand-over --help                     how to have Sentinels replace a primary before it ends
-  basalt --healthcheck ready -p 7777            exits with 0 if that node can serve
+  echo 'maxmemory 128mb' | basalt -             reads the configuration from standard input
+  basalt --sentinel /etc/sentinel.conf          monitors other nodes, as redis-sentinel does
+  basalt --join --help                          how to start a node in the role that Sentinels assign
+  basalt --hand-over --help                     how to fail over a primary before stopping it
+  basalt --healthcheck ready -p 7777            exits with 0 if that node is ready
   basalt top -p 7777                            shows what that node is doing
-  basalt check-rdb dump.rdb                     checks a file, as redis-check-rdb does
+  basalt check-rdb dump.rdb                     checks a snapshot, as redis-check-rdb does
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does
 ";
 
 fn answer(args: &[Vec<u8>]) -> Result<Startup, CliError> {
     use clap::{Arg, ArgAction, Command};
     let command = Command::new("basalt")
-        .about("A Redis-protocol cache node: all cores serve one key space")
+        .about("A multi-threaded Redis-protocol cache node with a single keyspace")
         .override_usage("basalt [FILE] [--DIRECTIVE VALUE...]... [-]")
         .after_help(EXAMPLES)
         .disable_version_flag(true)
-        .arg(Arg::new("FILE").help("Configuration file, as redis.conf"))
+        .arg(Arg::new("FILE").help("Configuration file in redis.conf format"))
         .arg(
             Arg::new("DIRECTIVE")
                 .long("DIRECTIVE")
                 .value_name("VALUE")
                 .num_args(1..)
-                .help("Any directive, as --port 7777"),
+                .help("Any directive, for example --port 7777"),
         )
         .arg(Arg::new("version").short('v').long("version").action(ArgAction::SetTrue).help("Print version"));
     let words =
@@ -174,7 +175,8 @@ fn answer(args: &[Vec<u8>]) -> Result<Startup, CliError> {
     }
 }
 
-/// Takes `--sentinel` out, where it is alone and does not begin a directive (`--sentinel monitor ...`).
+/// Removes the `--sentinel` flag from `args` and returns whether it was there. `--sentinel monitor ...` is a directive
+/// and stays.
 fn take_sentinel_flag(args: &mut Vec<Vec<u8>>) -> bool {
     let is_flag = |(index, arg): (usize, &Vec<u8>)| {
         let is_alone = args.get(index + 1).is_none_or(|next| next.starts_with(b"-"));
@@ -216,10 +218,11 @@ struct Options {
 }
 
 impl Options {
-    /// `stdin_may_be_first`: there was no file before these arguments, so a leading `-` is standard input too.
+    /// Converts arguments to configuration lines. If `stdin_may_be_first` is set, no file preceded the arguments, so a
+    /// leading `-` also means standard input.
     ///
-    /// An argument that starts with `--` is an option name, except right behind an option name that has no value yet: then
-    /// it is that value. So a password may start with dashes.
+    /// An argument that starts with `--` is an option name, unless it directly follows an option name that has no value
+    /// yet. In that case it is the value, so a password may start with dashes.
     fn from_args(args: &[Vec<u8>], stdin_may_be_first: bool) -> Options {
         let mut options = Options::default();
         let mut value_is_due = false;
@@ -235,7 +238,7 @@ impl Options {
                     let next_is_name = args.get(index + 1).is_none_or(|next| next.starts_with(b"--"));
                     value_is_due = split_quoted(name).is_none_or(|words| words.len() == 1);
                     if value_is_due && next_is_name && name.trim_ascii().eq_ignore_ascii_case(b"save") {
-                        // A bare --save means none, as Redis has always taken it.
+                        // As in Redis, a bare `--save` disables snapshots.
                         options.add_word(b"");
                         value_is_due = false;
                     }

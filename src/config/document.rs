@@ -1,10 +1,10 @@
-//! The directive table as a configuration file that is ready to edit: every directive with what it does, and its default.
+//! Generates `deploy/basalt.conf`: an editable configuration file with the description and default of every directive.
 
 use super::table::{self, Change, Directive, Feature};
 
-/// How the doc of a directive begins that nothing acts on.
+/// The prefix that marks the description of a directive without effect.
 const NO_EFFECT: &str = "No effect";
-/// Of a line of explanation.
+/// The maximum width of a comment line.
 const MOST_COLUMNS: usize = 120;
 
 const HEAD: &str = "\
@@ -12,11 +12,13 @@ const HEAD: &str = "\
 #
 #     basalt /etc/basalt/basalt.conf
 #
-# Lines that begin with '#' and a directive hold its default: take the '#' away and change the value. Lines that begin with '# ' explain. Sizes may have
-# a unit: 1k = 1000, 1kb = 1024, likewise m, mb, g, gb. 'CONFIG SET' changes most directives while the node serves, and 'CONFIG REWRITE' writes them here.
+# Each directive is commented out and shows its default. To change one, remove the '#' and edit the value.
+# Sizes may have a unit: 1k = 1000, 1kb = 1024, likewise m, mb, g, gb.
+# CONFIG SET changes most directives at run time, and CONFIG REWRITE saves the changes to this file.
 ";
 
-/// All directives, by feature; at the end those that are only accepted, so that a redis.conf loads.
+/// Returns the file's text: all directives grouped by feature, then the directives accepted only for redis.conf
+/// compatibility.
 pub fn file() -> String {
     let mut text = HEAD.to_owned();
     for feature in Feature::ALL {
@@ -27,8 +29,8 @@ pub fn file() -> String {
         text.push_str(&format!("\n\n######## {}\n", feature.title()));
         directives.into_iter().for_each(|directive| explain(&mut text, directive));
     }
-    text.push_str("\n\n######## Accepted where they switch nothing on\n\n");
-    text.push_str("# Each of these is taken with its default only. More needs what is not there.\n\n");
+    text.push_str("\n\n######## Unsupported features\n\n");
+    text.push_str("# Only the default value of these is accepted. Any other value needs the feature named here.\n\n");
     for directive in Feature::ALL.into_iter().flat_map(of).filter(|directive| directive.is_absent()) {
         paragraph(&mut text, &format!("{}: {}.", all_names(directive), directive.doc));
     }
@@ -47,7 +49,7 @@ fn of(feature: Feature) -> impl Iterator<Item = &'static Directive> {
 }
 
 impl Directive {
-    /// Whether a value of it changes nothing, and its documentation says so.
+    /// Returns whether the directive is documented as having no effect.
     pub fn has_no_effect(&self) -> bool {
         self.doc.starts_with(NO_EFFECT)
     }
@@ -57,12 +59,12 @@ impl Directive {
     }
 }
 
-/// The name, and the aliases behind it.
+/// Returns the name followed by the aliases.
 fn all_names(directive: &Directive) -> String {
     directive.names().collect::<Vec<_>>().join(", ")
 }
 
-/// What a directive does and takes, and a line with its default.
+/// Appends a directive's description, its allowed values, and a commented-out line with its default.
 fn explain(text: &mut String, directive: &Directive) {
     text.push('\n');
     if !directive.has_value() {
@@ -70,17 +72,17 @@ fn explain(text: &mut String, directive: &Directive) {
     }
     let change = match directive.change {
         Change::Runtime => "",
-        Change::Protected => " CONFIG SET changes it if enable-protected-configs allows that.",
-        Change::Start => " Takes effect at start.",
+        Change::Protected => " CONFIG SET can change it only if enable-protected-configs allows it.",
+        Change::Start => " Cannot be changed by CONFIG SET.",
     };
     let aliases: Vec<&str> = directive.names().skip(1).collect();
-    let aliases = if aliases.is_empty() { String::new() } else { format!(" Also: {}.", aliases.join(", ")) };
-    paragraph(text, &format!("{} Takes {}.{change}{aliases}", directive.doc, directive.kind.allowed()));
+    let aliases = if aliases.is_empty() { String::new() } else { format!(" Alias: {}.", aliases.join(", ")) };
+    paragraph(text, &format!("{} Allowed values: {}.{change}{aliases}", directive.doc, directive.kind.allowed()));
     let default = if directive.default.is_empty() { "\"\"" } else { directive.default };
     text.push_str(&format!("#{} {default}\n", directive.name));
 }
 
-/// Appends a comment, in lines that fit a screen.
+/// Appends `words` as a comment, wrapped at `MAX_COLUMNS`.
 fn paragraph(text: &mut String, words: &str) {
     let mut column = 0;
     for word in words.split(' ') {

@@ -1,4 +1,4 @@
-//! `notify-keyspace-events`: which events are published, and in which of the two forms.
+//! `notify-keyspace-events`: which event classes are published, and whether on keyspace or keyevent channels.
 
 use super::fields::Field;
 use super::values::Setting;
@@ -26,7 +26,7 @@ const fn bit(class: EventClass) -> u16 {
 
 const KEYSPACE: u16 = 1 << 14;
 const KEYEVENT: u16 = 1 << 15;
-/// The letter `A`: every class but those of keys that are new or were missed.
+/// The classes that the letter `A` selects: all except new-key and key-miss events.
 const MOST: u16 = {
     let (mut all, mut i) = (0, 0);
     while i < CLASSES.len() {
@@ -36,12 +36,12 @@ const MOST: u16 = {
     all & !bit(EventClass::New) & !bit(EventClass::KeyMiss)
 };
 
-/// The classes of keyspace events that are published, and how.
+/// The event classes to publish, and the channel types to publish them on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceEvents(u16);
 
 impl KeyspaceEvents {
-    /// From the letters of redis.conf; `None` when there is an unknown one.
+    /// Parses the letters used in redis.conf. Returns `None` if a letter is unknown.
     pub(super) fn parse(letters: &str) -> Option<KeyspaceEvents> {
         let bits = |letter: char| match letter {
             'A' => Some(MOST),
@@ -52,11 +52,11 @@ impl KeyspaceEvents {
         letters.chars().try_fold(0, |all, letter| bits(letter).map(|bits| all | bits)).map(KeyspaceEvents)
     }
 
-    /// All letters, those of `A` taken together.
+    /// Returns the letters of all enabled flags, abbreviated with `A` where possible.
     pub(super) fn letters(self) -> String {
-        let most = self.0 & MOST == MOST;
-        let mut letters: String = if most { "A".into() } else { String::new() };
-        let is_shown = |class: EventClass| self.0 & bit(class) != 0 && !(most && MOST & bit(class) != 0);
+        let has_alias = self.0 & MOST == MOST;
+        let mut letters: String = if has_alias { "A".into() } else { String::new() };
+        let is_shown = |class: EventClass| self.0 & bit(class) != 0 && !(has_alias && MOST & bit(class) != 0);
         letters.extend(CLASSES.iter().filter(|(letter, class)| *letter != 'm' && is_shown(*class)).map(|(l, _)| *l));
         for (form, letter) in [(KEYSPACE, 'K'), (KEYEVENT, 'E'), (bit(EventClass::KeyMiss), 'm')] {
             if self.0 & form != 0 {
@@ -66,13 +66,13 @@ impl KeyspaceEvents {
         letters
     }
 
-    /// What CONFIG GET shows, which as in Redis leaves out `n` beside `A`.
+    /// Returns the value for CONFIG GET. As in Redis, `n` is omitted if `A` is present.
     pub(super) fn shown(self) -> String {
         let letters = self.letters();
         if letters.starts_with('A') { letters.replace('n', "") } else { letters }
     }
 
-    /// Whether any event is published.
+    /// Returns whether keyspace or keyevent notifications are enabled.
     pub fn any(self) -> bool {
         self.by_key() || self.by_event()
     }
@@ -81,12 +81,12 @@ impl KeyspaceEvents {
         self.0 & bit(class) != 0
     }
 
-    /// `K`: on a channel of the key, what happened to it.
+    /// Returns whether `K` is set: the event name is published on the key's channel.
     pub fn by_key(self) -> bool {
         self.0 & KEYSPACE != 0
     }
 
-    /// `E`: on a channel of the event, the key.
+    /// Returns whether `E` is set: the key is published on the event's channel.
     pub fn by_event(self) -> bool {
         self.0 & KEYEVENT != 0
     }
@@ -99,7 +99,7 @@ impl Field for KeyspaceEvents {
         {
             *self = events;
         } else {
-            panic!("the directive table gives this field a value of another kind: {setting:?}");
+            panic!("the directive's kind does not match its field's type: {setting:?}");
         }
     }
 
@@ -112,7 +112,7 @@ impl Field for KeyspaceEvents {
 mod tests {
     use super::*;
 
-    /// As a redis-server 7.0.15 showed them.
+    /// The expected values come from redis-server 7.0.15.
     #[test]
     fn letters_are_shown_as_redis_shows_them() {
         for (set, shown) in [

@@ -1,10 +1,10 @@
-//! The types of `Config`'s fields, and how a setting gets in and out of them.
+//! The types of `Config`'s fields, and their conversion to and from a `Setting`.
 //!
 //! Invariants
-//! - the kind of a directive and the type of its field agree: a mistake panics, and the test of the table finds it
-//! - a secret is printed by nothing but `Secret::expose`
+//! - A directive's kind matches the type of its field. A mismatch panics, and the directive table's test catches it.
+//! - Only `Secret::expose` reveals a secret.
 //!
-//! Knows nothing of text: a setting has been read and checked when it comes here.
+//! Does no parsing: a setting is already parsed and validated when it gets here.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -14,16 +14,16 @@ use std::path::PathBuf;
 use super::values::Setting;
 use crate::types::byte_text;
 
-/// A typed field of `Config`, and how a setting gets in and out of it.
+/// A typed field of `Config` that converts to and from a `Setting`.
 pub(super) trait Field {
     fn load(&mut self, setting: &Setting);
     fn store(&self) -> Setting;
 }
 
-/// A directive's kind and its field's type disagree: a mistake in the table, which its test finds.
+/// Panics because a directive's kind does not match its field's type. The directive table's test catches this mistake.
 #[cold]
 fn table_is_wrong(setting: &Setting) -> ! {
-    panic!("the directive table gives this field a value of another kind: {setting:?}")
+    panic!("the directive's kind does not match its field's type: {setting:?}")
 }
 
 impl Field for bool {
@@ -144,7 +144,7 @@ impl Field for [i32; 3] {
     }
 }
 
-/// `save`: a snapshot after so many seconds with so many changes.
+/// The value of `save`. Each point triggers a snapshot after `seconds` if there were at least `changes` changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SavePoints(pub Vec<SavePoint>);
 
@@ -168,7 +168,7 @@ impl Field for SavePoints {
     }
 }
 
-/// `shutdown-on-sigint` and the like: words of SHUTDOWN, or `default`.
+/// The value of `shutdown-on-sigint` or `shutdown-on-sigterm`: SHUTDOWN options, or `default`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownWords(Vec<String>);
 
@@ -189,7 +189,7 @@ impl Field for ShutdownWords {
     }
 }
 
-/// A password or the like: it cannot be printed by accident.
+/// A password or other secret that cannot be printed by accident.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(Vec<u8>);
 
@@ -198,12 +198,12 @@ impl Secret {
         Secret(bytes.to_vec())
     }
 
-    /// Whether there is one at all.
+    /// Returns whether the secret is non-empty.
     pub fn is_set(&self) -> bool {
         !self.0.is_empty()
     }
 
-    /// The secret itself, for CONFIG GET and REWRITE.
+    /// Returns the secret in plain text, as CONFIG GET and CONFIG REWRITE need it.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
@@ -220,7 +220,7 @@ impl fmt::Debug for Secret {
 pub struct BindAddress {
     /// An IP address or host name; `*` is every IPv4 address, `::*` every IPv6 address.
     pub host: String,
-    /// Written with a `-`: not having the address is no error.
+    /// Whether the address has a `-` prefix, which means that it is not an error if it is unavailable.
     pub optional: bool,
 }
 
@@ -232,7 +232,7 @@ impl BindAddress {
         }
     }
 
-    /// The socket address to listen on. A host name is looked up, which may block.
+    /// Returns the socket address to listen on. Resolving a host name may block.
     pub fn resolve(&self, port: u16) -> std::io::Result<SocketAddr> {
         let host = match self.host.as_str() {
             "*" => "0.0.0.0",
@@ -276,11 +276,11 @@ impl Field for Option<PrimaryAddress> {
     }
 }
 
-/// When a client that does not read its replies is cut off; 0 means no limit.
+/// The output buffer size at which a client is disconnected. 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimit {
     pub hard_bytes: u64,
-    /// Passed for `soft_seconds` on end.
+    /// The limit that may be exceeded continuously for at most `soft_seconds`.
     pub soft_bytes: u64,
     pub soft_seconds: u32,
 }
@@ -312,7 +312,7 @@ impl OutputLimits {
     }
 }
 
-/// An enum whose variants are the words of a `Kind::Choice`.
+/// Defines an enum whose variants are the values of a `Kind::Choice`.
 macro_rules! choice_enum {
     ($(#[$meta:meta])* $name:ident { $first:ident = $first_word:literal, $($variant:ident = $word:literal,)* }) => {
         $(#[$meta])*
@@ -320,15 +320,15 @@ macro_rules! choice_enum {
         pub enum $name { #[default] $first, $($variant,)* }
 
         impl $name {
-            /// The words, in the order of the variants.
+            /// The configuration values, in variant order.
             pub const NAMES: &'static [&'static str] = &[$first_word, $($word,)*];
 
-            /// The one that a word means, in any case.
+            /// Parses a configuration value, ignoring case.
             pub fn of(word: &str) -> Option<$name> {
                 [$name::$first, $($name::$variant,)*].into_iter().find(|one| one.name().eq_ignore_ascii_case(word))
             }
 
-            /// The word of redis.conf.
+            /// Returns the value as written in redis.conf.
             pub fn name(self) -> &'static str {
                 match self { $name::$first => $first_word, $($name::$variant => $word,)* }
             }
@@ -365,7 +365,7 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// When the append-only file is forced to disk.
+    /// When the append-only file is synced to disk.
     AppendFsync {
         Everysec = "everysec",
         Always = "always",
@@ -374,7 +374,7 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// The least important kind of line that is logged.
+    /// The minimum severity of logged messages.
     LogLevel {
         Debug = "debug",
         Verbose = "verbose",
@@ -385,7 +385,7 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// Who may use a command or change a setting that could harm the machine.
+    /// Which clients may use a command or change a setting that could harm the machine.
     Permission {
         No = "no",
         Yes = "yes",
@@ -402,7 +402,7 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// How executors reach the kernel.
+    /// The I/O backend of the executors.
     IoDriver {
         Auto = "auto",
         IoUring = "io_uring",
@@ -411,7 +411,7 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// The service manager that is told about start and stop.
+    /// The service manager to notify of start-up and shutdown.
     Supervised {
         Upstart = "upstart",
         Systemd = "systemd",
@@ -440,7 +440,7 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// What a replica does when a command of its primary fails.
+    /// What a replica does when a replicated command fails.
     PropagationErrors {
         Ignore = "ignore",
         Panic = "panic",
@@ -467,7 +467,7 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// How a node of the cluster is named to clients.
+    /// The type of address that identifies a cluster node to clients.
     EndpointType {
         Ip = "ip",
         Hostname = "hostname",
@@ -476,7 +476,7 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// What moves slots and connections between cores.
+    /// The policy for moving slots and connections between shards.
     Balance {
         Yes = "yes",
         No = "no",

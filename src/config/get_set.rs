@@ -1,4 +1,4 @@
-//! CONFIG GET and CONFIG SET, as functions of a configuration.
+//! CONFIG GET and CONFIG SET, implemented as functions on a `Config`.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ pub struct Changed {
     pub directive: &'static Directive,
 }
 
-/// The values of all directives whose name or alias matches one of the patterns, by name. Secrets are in clear.
+/// Returns the names and values of all directives whose name or alias matches a pattern, sorted by name. Secrets are
+/// included in plain text.
 pub fn get<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(String, Vec<u8>)> {
     let named = table::all().filter(|directive| directive.has_value());
     let named = named.flat_map(|directive| directive.names().map(move |name| (name, directive)));
@@ -23,8 +24,8 @@ pub fn get<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(String, Vec<
     found.into_values().map(|(name, directive)| (name, byte_text::decode(&directive.show(config)))).collect()
 }
 
-/// What the directive is called in the answer to a pattern that selects it. Without a glob character a pattern is a name, repeated as
-/// the client wrote it, and a backslash only a backslash.
+/// Returns the name to use in the reply if `pattern` matches `name`. A pattern without glob characters is a literal
+/// name: it is echoed as the client wrote it, and backslashes are not escapes.
 fn selects(pattern: &[u8], name: &str) -> Option<String> {
     match pattern.iter().any(|byte| b"[*?".contains(byte)) {
         true => glob::matches(pattern, name.as_bytes(), Case::Insensitive).then(|| name.to_owned()),
@@ -32,8 +33,8 @@ fn selects(pattern: &[u8], name: &str) -> Option<String> {
     }
 }
 
-/// The configuration with all pairs set, and what that changed; or the error reply, and nothing is set. `origin` is where
-/// the client is connected from: it decides about protected directives.
+/// Applies all pairs and returns the new configuration with the list of changes. On failure, returns the error reply
+/// and changes nothing. `origin` determines whether the client may set protected directives.
 pub fn set<S: AsRef<[u8]>>(
     config: &Config,
     pairs: &[(S, S)],
@@ -52,7 +53,8 @@ pub fn set<S: AsRef<[u8]>>(
     Ok((new, changed))
 }
 
-/// All that can be wrong before any value is looked at; the first pair that is wrong is named, as the client wrote it.
+/// Validates the directive names before any value is parsed. The error quotes the first bad name as the client wrote
+/// it.
 fn check_names<S: AsRef<[u8]>>(
     config: &Config,
     pairs: &[(S, S)],

@@ -1,19 +1,19 @@
 //! Configuration: the directives of redis.conf and Basalt's own.
 //!
-//! One table (`table`) names every directive with kind, bounds, default and documentation. From it come the typed `Config`,
-//! the parser of files and command line (`parse`, `cli`), CONFIG GET and SET (`get_set`), CONFIG REWRITE (`rewrite`) and the
-//! user's documentation (`document`).
+//! One table (`table`) lists every directive with its kind, bounds, default and documentation. It drives the typed
+//! `Config`, the file and command-line parsers (`parse`, `cli`), CONFIG GET and SET (`get_set`), CONFIG REWRITE
+//! (`rewrite`) and the user documentation (`document`).
 //!
-//! Guarantees
-//! - a `Config` holds only values within their bounds; `set` yields a new one with all changes, or none
-//! - what `rewrite` writes and `parse` reads again gives the same values
-//! - a directive that would switch on what Basalt does not have is refused, never ignored
-//! - secrets show in CONFIG GET and REWRITE alone
+//! Invariants
+//! - A `Config` holds only values within their bounds. `set` applies all changes to a new `Config`, or none.
+//! - Parsing a file that `rewrite` wrote gives the same values.
+//! - A directive that would enable an unsupported feature is rejected, never ignored.
+//! - Secrets appear only in CONFIG GET and CONFIG REWRITE.
 //!
-//! A value may be any bytes. It is parsed as text (`types::byte_text`), and paths and passwords are decoded again when
-//! they are stored in their fields.
+//! A value may contain any bytes. It is parsed as text (`types::byte_text`), and paths and passwords are decoded again
+//! when they are stored in their fields.
 //!
-//! Knows nothing of connections, commands or executors. Settings are applied by whoever receives the `Config`.
+//! Knows nothing about connections, commands or executors. The code that receives a `Config` applies its settings.
 
 mod absent;
 pub mod cli;
@@ -49,7 +49,7 @@ pub use replace::replace;
 pub use rewrite::{rewrite, rewrite_sentinel, rewrite_to};
 pub use values::{Kind, Reason, Setting};
 
-/// Whether the value of the directive of this name or alias is secret. `None`: there is no such directive.
+/// Returns whether the directive with this name or alias holds a secret, or `None` if there is no such directive.
 pub fn is_secret(name: &[u8]) -> Option<bool> {
     table::find(std::str::from_utf8(name).ok()?).map(|directive| directive.is_secret())
 }

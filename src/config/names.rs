@@ -3,13 +3,13 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 const MAX_NAME_BYTES: usize = 255;
-/// The bus has 46 bytes for an address and its terminator.
+/// A cluster bus message has 46 bytes for an address and its terminator.
 const MAX_ADDRESS_BYTES: usize = 45;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Name {
     Host,
-    /// An IP address, or a short host name in its place.
+    /// An IP address or a short host name.
     Address,
     Ipv4,
     Ipv6,
@@ -17,7 +17,7 @@ pub enum Name {
 }
 
 impl Name {
-    /// Checks a value. The empty one means "none" and always passes.
+    /// Validates a value. The empty string means "none" and is always valid.
     pub fn check(self, text: &str) -> Result<(), &'static str> {
         let has_only = |signs: &[u8]| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte));
         match self {

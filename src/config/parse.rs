@@ -1,9 +1,9 @@
-//! Reading configuration: files with their includes, standard input, and the command line, each as lines of words.
+//! The configuration parser. It reads files with their includes, standard input and the command line as lines of words.
 //!
 //! Invariants
-//! - a line is carried out when it is read, so the last one that names a directive wins
-//! - the first line that cannot be carried out ends the reading, and its error says where it is and what is allowed
-//! - nesting of includes and the size of a file are bounded
+//! - Each line is applied as it is read, so the last line for a directive wins.
+//! - Parsing stops at the first invalid line. The error gives its location and the allowed values.
+//! - Include depth and file size are bounded.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,15 +18,15 @@ use super::values::{Kind, Reason, system_error};
 use crate::types::byte_text;
 use crate::types::quote::split_quoted;
 
-/// A file that includes itself ends here, not in a full stack.
+/// Keeps a file that includes itself from overflowing the stack.
 const MAX_INCLUDE_DEPTH: usize = 16;
-/// Far above any real configuration, far below what would hurt: the file may be a device by mistake.
+/// Far larger than any real configuration, but small enough to be harmless if the path names a device by mistake.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 const SENTINEL_PORT: u16 = 26379;
-/// Farther from every directive than this, an unknown name is not a slip of the pen.
+/// The maximum edit distance at which an unknown name is treated as a typo of a directive.
 const MAX_SUGGESTION_DISTANCE: usize = 2;
 
-/// Where a line stood.
+/// The source of a configuration line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     File(PathBuf),
@@ -56,16 +56,16 @@ pub enum ConfigError {
     CorePorts,
 }
 
-/// A line that could not be carried out.
+/// An error in one configuration line.
 #[derive(Debug)]
 pub struct LineError {
     pub origin: Origin,
-    /// From 1.
+    /// The line number, starting at 1.
     pub number: usize,
-    /// Without what may be a secret.
+    /// The line's text, with possible secrets redacted.
     pub text: String,
     pub reason: Reason,
-    /// What the directive takes, or which name was probably meant.
+    /// The directive's allowed values, or the name that was probably meant.
     pub hint: Option<String>,
 }
 
@@ -89,7 +89,7 @@ impl fmt::Display for ConfigError {
                 "Configured to not listen anywhere, exiting. Give a 'port' above 0 and an address in 'bind', or a 'unixsocket'.",
             ),
             ConfigError::CorePorts => f.write_str(
-                "The ports of the core endpoints would lie above 65535: give a lower 'core-port-base', or write 'core-endpoints no'.",
+                "The ports of the core endpoints would exceed 65535: lower 'core-port-base', or set 'core-endpoints no'.",
             ),
         }
     }
@@ -107,20 +107,20 @@ impl fmt::Display for LineError {
 
 impl std::error::Error for ConfigError {}
 
-/// A directive that begins with `sentinel`. What it means, a Sentinel finds out.
+/// A `sentinel` directive, which the Sentinel interprets later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SentinelLine {
     pub origin: Origin,
-    /// From 1.
+    /// The line number, starting at 1.
     pub number: usize,
-    /// Those behind the first.
+    /// The words after `sentinel`.
     pub words: Vec<String>,
     /// Added to the error if the line is refused: see [`text::likely_cause`].
     pub hint: Option<String>,
 }
 
 impl SentinelLine {
-    /// The error for the operator, if it cannot be carried out.
+    /// Builds the error to report if the directive is invalid.
     pub fn error(&self, reason: String) -> ConfigError {
         let all = self.words.join(" ");
         let holds_secret = first_word(&all).to_ascii_lowercase().ends_with("-pass");
@@ -155,7 +155,7 @@ impl fmt::Debug for UserLine {
 /// Applies sources to a configuration, in the order of the calls.
 pub struct Reader {
     config: Config,
-    /// The directives that included files set, and `dir` if the path of an `include` depends on it.
+    /// The directives that included files set, plus `dir` if an `include` path is relative to it.
     included: BTreeSet<&'static str>,
 }
 
@@ -165,7 +165,7 @@ impl Reader {
         Reader { config: Config { start_dir: config.dir.clone(), ..config }, included: BTreeSet::new() }
     }
 
-    /// For a Sentinel, which has its own port and is there to be asked by others.
+    /// Creates a reader with Sentinel defaults: port 26379, and protected mode off because remote peers must reach it.
     pub fn of_sentinel() -> Reader {
         let mut reader = Reader::new();
         reader.config =
@@ -173,7 +173,7 @@ impl Reader {
         reader
     }
 
-    /// Reads lines of a running node's file as its next start would. Returns the configuration after them, and the
+    /// Parses lines of a running node's file as its next start would. Returns the resulting configuration and the
     /// directives that depend on included files.
     pub(super) fn preview(
         running: &Config,
@@ -186,7 +186,7 @@ impl Reader {
         Ok((reader.config, reader.included))
     }
 
-    /// Reads the file, or every file that a pattern names.
+    /// Reads the file, or every file that matches a glob pattern.
     pub fn file(&mut self, path: &Path) -> Result<(), ConfigError> {
         self.files(path, 0)
     }
@@ -199,12 +199,12 @@ impl Reader {
         self.text(&Origin::StandardInput, &text, 0)
     }
 
-    /// Lines made of the command line's options.
+    /// Reads the lines generated from command-line options.
     pub fn options(&mut self, lines: &[u8]) -> Result<(), ConfigError> {
         self.text(&Origin::CommandLine, lines, 0)
     }
 
-    /// The configuration, after the checks that concern several directives.
+    /// Runs the checks that involve several directives and returns the configuration.
     pub fn finish(self) -> Result<Config, ConfigError> {
         let config = self.config;
         if !config.listens_anywhere() {
@@ -279,7 +279,7 @@ impl Reader {
             Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && self.config.sentinel.is_some() => {
                 let line = SentinelLine { origin: origin.clone(), number, words: words.to_vec(), hint: cause };
                 if words.is_empty() {
-                    return Err(line.error("a sentinel directive says nothing".to_owned()));
+                    return Err(line.error("a sentinel directive needs arguments".to_owned()));
                 }
                 self.config.sentinel.get_or_insert_default().push(line);
                 Ok(())
@@ -298,14 +298,14 @@ impl Reader {
     }
 }
 
-/// Whether a size is empty or only a unit, as when a script has filled in a variable that is not set.
+/// Returns whether a size is empty or only a unit, which happens when a script expands an unset variable.
 fn is_size_without_digits(name: &str, arguments: &[String]) -> bool {
     table::find(name).is_some_and(|directive| matches!(directive.kind, Kind::Bytes { .. }))
         && !arguments.concat().contains(|character: char| character.is_ascii_digit())
 }
 
-/// Whether a relative `dir` names the current one. That is the case after CONFIG REWRITE has written the result of
-/// `--dir data` to the file: the same option at the next start must not look for `data/data`.
+/// Returns whether a relative `dir` names the directory that is already configured. This happens after CONFIG REWRITE
+/// has saved the result of `--dir data`: at the next start, the same option must not resolve to `data/data`.
 fn is_reached(config: &Config, dir: &str) -> bool {
     let dir = PathBuf::from(byte_text::decode_os(dir));
     let names: PathBuf = dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
@@ -323,7 +323,7 @@ impl Default for Reader {
     }
 }
 
-/// All of the input, or `None` as error when it is too large.
+/// Reads the whole input. Fails with `None` if it is too large.
 fn read_bounded(input: &mut dyn Read) -> Result<Vec<u8>, Option<io::Error>> {
     let mut text = Vec::new();
     input.take(MAX_FILE_BYTES + 1).read_to_end(&mut text).map_err(Some)?;
@@ -333,13 +333,13 @@ fn read_bounded(input: &mut dyn Read) -> Result<Vec<u8>, Option<io::Error>> {
     Ok(text)
 }
 
-/// The words of a line, encoded by [`byte_text`].
+/// Splits a line into words, encoded by [`byte_text`].
 pub(super) fn words_of(line: &[u8]) -> Result<Vec<String>, Reason> {
     let words = split_quoted(line).ok_or("Unbalanced quotes in configuration line")?;
     Ok(words.iter().map(|word| byte_text::encode(word)).collect())
 }
 
-/// The line as it may be shown: a directive that holds a secret, even if misspelled, without its value.
+/// Returns the line for display. The value is redacted if the directive holds a secret, even if its name is misspelled.
 fn without_secrets(line: &[u8]) -> String {
     let line = String::from_utf8_lossy(line);
     let name = first_word(&line);
@@ -352,7 +352,8 @@ fn without_secrets(line: &[u8]) -> String {
     if holds_secret { format!("{name} (redacted)") } else { line.into_owned() }
 }
 
-/// The first word of a line. Any character but visible ASCII ends it, so that a no-break space exposes no password.
+/// Returns the first word of a line. Any character other than visible ASCII ends the word, so a no-break space cannot
+/// expose a password.
 fn first_word(line: &str) -> &str {
     line.split(|character: char| !character.is_ascii_graphic()).find(|word| !word.is_empty()).unwrap_or_default()
 }
@@ -360,8 +361,8 @@ fn first_word(line: &str) -> &str {
 fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Reason> {
     let directive = table::find(name).ok_or("Bad directive or wrong number of arguments")?;
     if directive.name == "save" && std::mem::replace(&mut config.has_save_points, true) {
-        // Each line adds to those before it, but for the one that says none. A save point that CONFIG REWRITE has
-        // copied from the command line to the file counts once.
+        // Each `save` line adds to the earlier ones, except `save ""`, which clears them. Duplicates are dropped,
+        // because CONFIG REWRITE may have copied a save point from the command line to the file.
         let before = std::mem::take(&mut config.save.0);
         directive.assign(config, arguments)?;
         if !config.save.0.is_empty() {
@@ -371,7 +372,7 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
         return Ok(());
     }
     if directive.has_value() {
-        // What takes several words may be given as one, as in `--bind "127.0.0.1 ::1"`.
+        // A multi-word value may be given as one argument, as in `--bind "127.0.0.1 ::1"`.
         return match arguments {
             [all] if directive.kind.takes_several_words() && all.contains(' ') => {
                 let words: Vec<String> = all.split(' ').map(str::to_owned).collect();
@@ -395,14 +396,14 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
     }
 }
 
-/// Name and rules, if this is a `user` directive. Patterns and passwords need not be UTF-8.
+/// Returns the name and rules if the line is a `user` directive. Patterns and passwords need not be UTF-8.
 pub(super) fn user_of(line: &[u8]) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     let mut words = split_quoted(line)?.into_iter();
     words.next().filter(|directive| directive.eq_ignore_ascii_case(b"user"))?;
     Some((words.next()?, words.collect()))
 }
 
-/// What to write instead.
+/// Returns a hint for an invalid line: the allowed values, or a similar directive name.
 fn hint(name: &str) -> Option<String> {
     match table::find(name) {
         Some(directive) => Some(format!("{} takes {}", directive.name, directive.kind.allowed())),

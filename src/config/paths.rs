@@ -1,16 +1,16 @@
-//! The paths of `include`, which may be glob patterns.
+//! Glob expansion for the paths of `include`.
 
 use std::path::{Component, Path, PathBuf};
 
 use crate::types::glob::{self, Case};
 
-/// Whether the text has a glob character at all.
+/// Returns whether the text contains a glob character.
 pub fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '['])
 }
 
-/// The existing paths that `pattern` names, sorted. As in a shell, a leading dot must be written out. Folders that
-/// cannot be read count as empty.
+/// Returns the existing paths that match `pattern`, sorted. As in a shell, wildcards do not match a leading dot.
+/// Unreadable directories count as empty.
 pub fn existing(pattern: &Path) -> Vec<PathBuf> {
     let mut found = vec![PathBuf::new()];
     for component in pattern.components() {

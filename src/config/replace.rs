@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use tracing::warn;
 
-/// Names that are tried for a temporary file before the call fails.
+/// The number of temporary file names to try before failing.
 const MAX_TEMPORARY_NAMES: u32 = 1000;
-/// A temporary file of this age belongs to a process that was killed: a replacement takes milliseconds.
+/// A temporary file of this age was left by a killed process, because a replacement takes only milliseconds.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 /// Replaces the content of `path`, or of the file that it links to, with `text`. Creates a missing file.
@@ -45,7 +45,7 @@ pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Whether the folder takes no new file, or the file is a mount point.
+/// Returns whether the error means that the directory is not writable or the file is a mount point.
 fn forbids_rename(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy)
 }
@@ -66,7 +66,7 @@ fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
     padded.resize(text.len().max(old_len as usize), b'\n');
     // Grow first, so that a full disk fails the call before an old byte has changed.
     if let Err(error) = file.write_all_at(&vec![b'\n'; padded.len() - old_len as usize], old_len) {
-        // Blank lines that stay are harmless.
+        // If this fails, the extra blank lines are harmless.
         let _ = file.set_len(old_len);
         return Err(error);
     }
@@ -101,7 +101,7 @@ fn remove_abandoned(folder: &Path, name: &OsStr) {
     let age = |entry: &fs::DirEntry| entry.metadata().ok()?.modified().ok()?.elapsed().ok();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         if is_temporary(&entry.file_name()) && age(&entry).is_some_and(|age| age > ABANDONED_AFTER) {
-            // A file that stays costs only space.
+            // If this fails, the file only wastes space.
             let _ = fs::remove_file(entry.path());
         }
     }
@@ -121,7 +121,7 @@ fn write_new(mut file: File, path: &Path, text: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Only a privileged server can give a file away. Any other server becomes the file's owner, as Redis does.
+/// Gives the new file the old file's owner. An unprivileged server cannot do that and becomes the owner, as in Redis.
 fn keep_owner(file: &File, old: &fs::Metadata) -> io::Result<()> {
     let new = file.metadata()?;
     if (new.uid(), new.gid()) == (old.uid(), old.gid()) {

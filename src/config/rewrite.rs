@@ -1,10 +1,11 @@
-//! CONFIG REWRITE: brings the configuration file up to date and leaves the rest of it as the operator wrote it.
+//! CONFIG REWRITE: updates the values in the configuration file and preserves everything else.
 //!
-//! - a directive that the file names keeps its place; its first line gets the current value, further ones go
-//! - one that the file does not name is added at the end when its value is not the default
-//! - comments, `include`, `rename-command` and the like stay; an alias becomes the name
-//! - a directive that an included file sets is written only when it has changed, and after the last `include`
-//! - the result is UTF-8 with LF line ends, which Redis reads too, whatever form the old file had
+//! - A directive that is already in the file keeps its position. Its first line gets the current value, and duplicates
+//!   are removed.
+//! - A directive that is not in the file is appended if its value differs from the default.
+//! - Comments, `include`, `rename-command` and similar lines are kept. An alias is replaced by the canonical name.
+//! - A directive that an included file sets is written only if it has changed, and after the last `include`.
+//! - The result is always UTF-8 with LF line endings, which Redis can also read.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -25,7 +26,7 @@ pub fn rewrite(config: &Config) -> Result<(), String> {
     rewrite_to(config, path)
 }
 
-/// The same for a Sentinel, with everything that it has to remember.
+/// Rewrites a Sentinel's configuration file, including the `directives` that hold its state.
 pub fn rewrite_sentinel(config: &Config, directives: &[String]) -> Result<(), String> {
     let path = config.file.as_deref().ok_or("ERR The server is running without a config file")?;
     write(config, path, directives)
@@ -46,9 +47,9 @@ fn write(config: &Config, path: &Path, sentinel: &[String]) -> Result<(), String
     replace(path, &rewritten(config, &old, sentinel)).map_err(reply)
 }
 
-/// What the next start gets from the old file up to its last `include`.
+/// The configuration that the old file produces up to and including its last `include`.
 struct Inherited {
-    /// The number of those lines.
+    /// The number of lines up to and including the last `include`.
     lines: usize,
     /// The directives that depend on included files.
     names: BTreeSet<&'static str>,
@@ -56,7 +57,7 @@ struct Inherited {
 }
 
 impl Inherited {
-    /// `None`: the file includes nothing, or an included file cannot be read any more.
+    /// Returns `None` if the file has no `include`, or if an included file has become unreadable.
     fn of(old: &[Vec<u8>], running: &Config) -> Option<Inherited> {
         let is_include = |line: &Vec<u8>| {
             words_of(line).is_ok_and(|words| words.first().is_some_and(|name| name.eq_ignore_ascii_case("include")))
@@ -69,15 +70,15 @@ impl Inherited {
 
 /// A line of the old file.
 enum Line {
-    /// To stay as it is.
+    /// A line to keep unchanged.
     Verbatim(Vec<u8>),
-    /// A place for one line of this directive.
+    /// A placeholder for one line of this directive.
     Place(&'static str),
-    /// The same for a directive of a Sentinel, by its second word.
+    /// A placeholder for a `sentinel` directive, identified by its second word.
     SentinelPlace(String),
 }
 
-/// What the file that contained `old` is to contain. `sentinel`: the directives of a Sentinel.
+/// Returns the new content for a file with the lines `old`. `sentinel` holds a Sentinel's directives.
 fn rewritten(config: &Config, old: &[Vec<u8>], sentinel: &[String]) -> Vec<u8> {
     let inherited = Inherited::of(old, config);
     let lines = old_lines(old, config, inherited.as_ref());
@@ -106,7 +107,7 @@ fn rewritten(config: &Config, old: &[Vec<u8>], sentinel: &[String]) -> Vec<u8> {
             Line::Verbatim(text) => output.push(text),
             Line::Place(name) => match wanted.get_mut(name).and_then(VecDeque::pop_front) {
                 Some(text) => output.push(text.as_bytes()),
-                // Nothing more to say here: a blank line, of which several become one.
+                // No value is left for this line. Emit a blank line; consecutive blank lines are merged.
                 None => output.push(b""),
             },
             Line::SentinelPlace(name) => {
@@ -130,7 +131,7 @@ fn rewritten(config: &Config, old: &[Vec<u8>], sentinel: &[String]) -> Vec<u8> {
     output.text
 }
 
-/// The name by which directives of a Sentinel are the same.
+/// Returns the canonical name of a `sentinel` directive.
 fn sentinel_name(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "known-slave" => "known-replica".to_owned(),
@@ -174,17 +175,17 @@ fn old_line(raw: &[u8], config: &Config) -> Line {
     match words.first().and_then(|name| table::find(name)) {
         Some(directive) if directive.has_value() => Line::Place(directive.name),
         Some(_) => Line::Verbatim(raw.to_vec()),
-        // It would keep the server from starting again.
+        // Comment out an unknown directive, which would prevent the next start.
         None => Line::Verbatim([b"# ??? ", line].concat()),
     }
 }
 
-/// The lines that say the directive's value, if there need be any. `unconfigured` has the defaults of a node or of a
-/// Sentinel, whichever this is.
+/// Returns the lines that set the directive's current value, if any are needed. `unconfigured` holds the defaults for
+/// this process's role, node or Sentinel.
 fn lines_for(directive: &Directive, config: &Config, unconfigured: &Config, in_file: bool) -> VecDeque<String> {
     let value = directive.value(config);
     let is_default = match directive.kind {
-        // The default is wherever the server happens to be started.
+        // The default depends on the directory in which the server is started.
         Kind::Directory => false,
         _ => value == directive.default_value() && value == directive.value(unconfigured),
     };
@@ -194,14 +195,14 @@ fn lines_for(directive: &Directive, config: &Config, unconfigured: &Config, in_f
     written(directive, &value)
 }
 
-/// The lines after the last `include` that turn the inherited value into the current one.
+/// Returns the lines to write after the last `include` to override the inherited value with the current one.
 fn overriding_lines(directive: &Directive, config: &Config, inherited: &Config, in_file: bool) -> VecDeque<String> {
     let value = directive.value(config);
     if !in_file && value == directive.value(inherited) {
         return VecDeque::new();
     }
     let mut lines = written(directive, &value);
-    // Save points add up, so the inherited ones are cleared first.
+    // Save points accumulate, so the inherited ones are cleared first.
     if matches!(directive.kind, Kind::SavePoints) && !config.save.0.is_empty() {
         lines.push_front("save \"\"".to_owned());
     }
@@ -212,7 +213,7 @@ fn written(directive: &Directive, value: &Setting) -> VecDeque<String> {
     directive.kind.lines(value).into_iter().map(|text| format!("{} {text}", directive.name)).collect()
 }
 
-/// Whether a default value is better left out than written.
+/// Returns whether a default value should be omitted even if the file has a line for it.
 fn says_nothing(kind: Kind, default: &Setting) -> bool {
     match (kind, default) {
         (Kind::Addresses | Kind::Master, _) => true,
@@ -222,7 +223,7 @@ fn says_nothing(kind: Kind, default: &Setting) -> bool {
     }
 }
 
-/// Lines, of which no two in succession are blank.
+/// An output buffer that merges consecutive blank lines.
 #[derive(Default)]
 struct Output {
     text: Vec<u8>,

@@ -1,7 +1,9 @@
-//! The directive table: one row a directive, from which parsing, CONFIG GET, SET and REWRITE and the documentation come.
+//! The directive table, with one row per directive. It drives parsing, CONFIG GET, SET and REWRITE, and the
+//! documentation.
 //!
-//! The rows are in two parts: `directives` (what Basalt does, each with a typed field of `Config`) and `absent` (what
-//! other Redis-like servers do: accepted where that changes nothing, refused where it would switch something on).
+//! The rows are in two modules. `directives` has the implemented directives, each with a typed field in `Config`.
+//! `absent` has directives of other Redis-compatible servers, which are accepted unless they would enable an
+//! unsupported feature.
 
 use super::absent;
 use super::directives::{self, Config};
@@ -20,7 +22,7 @@ pub enum Change {
     Start,
 }
 
-/// What a directive belongs to.
+/// The feature that a directive belongs to, which is its section in the documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     Threads,
@@ -45,7 +47,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// In the order of the documentation.
+    /// All features, in documentation order.
     pub const ALL: [Feature; 19] = [
         Feature::Files,
         Feature::Threads,
@@ -70,13 +72,13 @@ impl Feature {
 
     pub fn title(self) -> &'static str {
         match self {
-            Feature::Threads => "Cores",
+            Feature::Threads => "Shards and threads",
             Feature::Network => "Network",
             Feature::Clients => "Clients",
             Feature::Security => "Security",
             Feature::Memory => "Memory",
             Feature::Expiry => "Expiry and background work",
-            Feature::Encodings => "Encodings of data types",
+            Feature::Encodings => "Data type encodings",
             Feature::Observability => "Logs, slow log, latency",
             Feature::Process => "Process",
             Feature::Scripting => "Scripting",
@@ -97,72 +99,72 @@ impl Feature {
 #[derive(Debug)]
 pub struct Directive {
     pub name: &'static str,
-    /// Older names, equally good everywhere.
+    /// Alternative names, accepted wherever the name is.
     pub aliases: &'static [&'static str],
     pub kind: Kind,
-    /// As it would be written in a file.
+    /// The default value, as written in a configuration file.
     pub default: &'static str,
     pub change: Change,
     pub feature: Feature,
-    /// One line.
+    /// The description for users, as a single paragraph.
     pub doc: &'static str,
     pub(super) slot: Slot,
 }
 
-/// Where a directive's value is.
+/// Where a directive's value is stored.
 #[derive(Debug)]
 pub(super) enum Slot {
     /// In a field of `Config`.
     Field { store: fn(&Config) -> Setting, load: fn(&mut Config, &Setting) },
-    /// Kept only so that it can be read and rewritten: it changes nothing.
+    /// In `Config::kept`, only so that it can be read back and rewritten. It has no effect.
     Kept,
-    /// Kept, but only one of the values that leave something off which Basalt does not have.
+    /// In `Config::kept`, and restricted to values that disable an unsupported feature.
     Off(Off),
-    /// No value: a line that the file reader carries out, or refuses.
+    /// Nowhere: the parser executes or rejects the line directly.
     Line,
 }
 
-/// The condition under which a directive of an absent feature is taken.
+/// The restriction on a directive for an unsupported feature.
 #[derive(Debug)]
 pub(super) struct Off {
     /// The accepted values, as CONFIG GET prints them. The first is the one to recommend.
     pub values: &'static [&'static str],
-    /// What any other value would need.
+    /// The missing feature that any other value would require.
     pub needs: &'static str,
 }
 
-/// Every directive: those that work, then those of absent features.
+/// Iterates over all directives: the implemented ones first, then the rest.
 pub fn all() -> impl Iterator<Item = &'static Directive> {
     directives::WORKING.iter().chain(absent::ABSENT)
 }
 
-/// The directive of this name or alias, in any case.
+/// Finds a directive by name or alias, ignoring case.
 pub fn find(name: &str) -> Option<&'static Directive> {
     all().find(|directive| directive.names().any(|known| known.eq_ignore_ascii_case(name)))
 }
 
 impl Directive {
-    /// Its name and aliases.
+    /// Iterates over the name and the aliases.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.name).chain(self.aliases.iter().copied())
     }
 
-    /// Whether its value is a password, or as good as a part of one.
+    /// Returns whether the value is a password or another credential.
     pub fn is_secret(&self) -> bool {
         matches!(self.kind, Kind::Secret) || self.name == "masteruser"
     }
 
-    /// Whether it holds a value, so that CONFIG GET and SET know it.
+    /// Returns whether the directive stores a value and is therefore visible to CONFIG GET and SET.
     pub fn has_value(&self) -> bool {
         !matches!(self.slot, Slot::Line)
     }
 
-    /// Whether other values than those that change nothing would be refused.
+    /// Returns whether the directive controls an unsupported feature and accepts only values that disable it.
     pub fn is_absent(&self) -> bool {
         matches!(self.slot, Slot::Off(_))
     }
 
-    /// The current value.
+    /// Returns the current value.
     pub fn value(&self, config: &Config) -> Setting {
         match self.slot {
             Slot::Field { store, .. } => store(config),
@@ -171,16 +173,16 @@ impl Directive {
         }
     }
 
-    /// The current value as CONFIG GET prints it.
+    /// Returns the current value as CONFIG GET prints it.
     pub fn show(&self, config: &Config) -> String {
         self.kind.show(&self.value(config))
     }
 
-    /// Gives it the value that `words` say.
+    /// Parses `words` and stores the value in `config`.
     pub(super) fn assign(&self, config: &mut Config, words: &[String]) -> Result<(), Reason> {
         let setting = self.kind.read(words, Some(&self.value(config)))?;
         self.check_off(&setting)?;
-        // As in Redis, only the snapshot may have no name. It can then be neither loaded nor saved.
+        // As in Redis, only `dbfilename` may be empty. A snapshot can then be neither loaded nor saved.
         if matches!(self.kind, Kind::FileName) && self.name != "dbfilename" && words.concat().is_empty() {
             return Err(format!("{} can't be empty", self.name).into());
         }
@@ -213,7 +215,7 @@ impl Directive {
         .into())
     }
 
-    /// The value that it has when nothing is said.
+    /// Returns the default value.
     pub fn default_value(&self) -> Setting {
         if let Kind::Directory = self.kind {
             let current = std::env::current_dir().unwrap_or_else(|_| ".".into());
@@ -227,7 +229,7 @@ impl Directive {
     }
 }
 
-/// A shown value as it would stand in a file: only an empty one needs quotes here.
+/// Formats a value as it would appear in a file. Only an empty value needs quotes here.
 fn written(shown: &str) -> String {
     if shown.is_empty() { quote(b"") } else { shown.to_owned() }
 }

@@ -1,30 +1,30 @@
-//! The text of `proc-title-template`: `{variable}` is replaced, `{{` stands for a brace.
+//! Expands `proc-title-template`: `{variable}` is substituted, and `{{` is a literal brace.
 
 /// The variables that a process title may name.
 pub const VARIABLES: [&str; 7] =
     ["title", "listen-addr", "server-mode", "port", "tls-port", "unixsocket", "config-file"];
 
-/// `template` with each variable replaced by what `value` gives for it; `None` when it is malformed or names a variable
-/// that `value` does not know.
+/// Replaces each variable in `template` with the result of `value`. Returns `None` if the template is malformed or
+/// `value` does not know a variable.
 pub fn expand(template: &str, value: impl Fn(&str) -> Option<String>) -> Option<String> {
     let mut text = String::new();
     let mut rest = template;
-    while let Some((before, behind)) = rest.split_once('{') {
+    while let Some((before, after)) = rest.split_once('{') {
         text.push_str(before);
-        if let Some(behind) = behind.strip_prefix('{') {
+        if let Some(after) = after.strip_prefix('{') {
             text.push('{');
-            rest = behind;
+            rest = after;
             continue;
         }
-        let (name, behind) = behind.split_once('}')?;
+        let (name, after) = after.split_once('}')?;
         text.push_str(&value(name)?);
-        rest = behind;
+        rest = after;
     }
     text.push_str(rest);
     Some(text)
 }
 
-/// Whether `template` is well formed and names only known variables.
+/// Returns whether `template` is well formed and uses only known variables.
 pub fn is_valid(template: &str) -> bool {
     expand(template, |name| VARIABLES.contains(&name).then(String::new)).is_some()
 }

@@ -1,4 +1,4 @@
-//! The table, reading, CONFIG GET, SET and REWRITE together.
+//! Tests of the directive table, the parser, and CONFIG GET, SET and REWRITE.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::cli::{Checker, Startup, from_args};
 use super::*;
 
-/// A folder of a test's own, removed with this value.
+/// A temporary directory for one test, removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -503,7 +503,7 @@ fn rewrite_keeps_what_the_operator_wrote() {
     assert_eq!(std::fs::read_dir(&folder.0).unwrap().count(), 1, "no temporary file is left");
 }
 
-/// What Sentinel relies on.
+/// Sentinel relies on this behaviour.
 #[test]
 fn rewrite_writes_the_role() {
     let folder = Folder::new();
@@ -543,7 +543,7 @@ fn rewrite_keeps_permissions_and_symbolic_links() {
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
 }
 
-/// Only a privileged server can, and only a privileged test can tell.
+/// Changing a file's owner needs privileges, so the test is skipped without them.
 #[test]
 fn rewrite_keeps_the_owner() {
     use std::os::unix::fs::{MetadataExt, chown};
@@ -558,7 +558,7 @@ fn rewrite_keeps_the_owner() {
     assert_eq!((kept.uid(), kept.gid()), (12345, 54321));
 }
 
-/// As by two nodes that were started with the same file: one of the two wins, and the file is whole.
+/// Simulates two nodes that share a configuration file: one rewrite wins, and the file stays intact.
 #[test]
 fn rewrites_of_one_file_at_once_leave_it_whole() {
     let folder = Folder::new();
@@ -575,7 +575,7 @@ fn rewrites_of_one_file_at_once_leave_it_whole() {
     assert_eq!(std::fs::read_dir(&folder.0).unwrap().count(), 1, "no temporary file is left");
 }
 
-/// Lines that change one directive each.
+/// Generates lines that each change one directive.
 fn any_line() -> impl Strategy<Value = String> {
     let password = "\\PC{0,12}".prop_map(|text| format!("requirepass {}", crate::types::quote::quote(text.as_bytes())));
     let fixed = prop::sample::select(vec![
@@ -632,7 +632,7 @@ proptest! {
     }
 }
 
-/// The file that the distribution installs must do, but for what this machine's folders decide.
+/// The distribution's redis.conf must load, except for `dir`, which depends on the machine.
 #[test]
 fn the_stock_file_of_the_distribution_loads() {
     let Ok(text) = std::fs::read_to_string("/etc/redis/redis.conf") else { return };
@@ -652,7 +652,7 @@ fn the_stock_file_of_the_distribution_loads() {
     assert!(rewritten == expected, "comments have changed");
 }
 
-/// Also when every default in it is made effective.
+/// The file must also load with every default uncommented.
 #[test]
 fn the_documented_file_has_every_directive_and_loads() {
     let text = document::file();

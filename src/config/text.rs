@@ -1,9 +1,9 @@
-//! The lines of a configuration or ACL file, in the forms in which editors save them.
+//! Splits a configuration or ACL file into lines, handling the encodings and line endings that editors produce.
 //!
 //! Invariants
-//! - A file in UTF-16, with byte order marks, or with CR or CRLF line ends gives the same lines as the plain file.
-//! - No byte of a value changes. A character that only looks like a space or a quote is reported, not replaced,
-//!   because Redis takes it as part of the value.
+//! - A file in UTF-16, with byte order marks, or with CR or CRLF line endings gives the same lines as the plain file.
+//! - No byte of a value changes. A character that only looks like a space or a quote is reported, not replaced, because
+//!   Redis treats it as part of the value.
 //!
 //! Knows nothing about directives.
 
@@ -22,7 +22,7 @@ pub fn lines(file: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     let mut lines = Vec::new();
     let mut rest = &text[..];
     while !rest.is_empty() {
-        // Files that were concatenated have a mark at the start of each part.
+        // Concatenated files have a byte order mark at the start of each part.
         let (line, after) = first_line(rest.strip_prefix(UTF8_BOM).unwrap_or(rest));
         lines.push(line.to_vec());
         rest = after;
@@ -72,7 +72,7 @@ impl Quotes {
     }
 }
 
-/// The line with its quoted values masked.
+/// Returns the line with its quoted values masked.
 fn unquoted(line: &[u8]) -> Vec<u8> {
     let mut quotes = Quotes::default();
     line.iter().map(|&byte| if quotes.covers(byte) { b'x' } else { byte }).collect()

@@ -1,12 +1,11 @@
-//! What follows from the `tls-*` directives taken together.
-//! `shard/configuration.rs` reloads files that have changed.
+//! Settings derived from the `tls-*` directives. `shard/configuration.rs` reloads certificate files when they change.
 
 use super::directives::Config;
 use super::fields::TlsAuthClients;
 use crate::net::tls::{ClientAuth, Context, Identity, Sessions, Settings};
 
 impl Config {
-    /// The value for [`Config::tls`]. Reads files, which may block. The error is for the operator.
+    /// Builds the value for [`Config::tls`]. Reads files, so it may block. The error is written for the operator.
     pub fn load_tls(&self) -> Result<Option<Context>, String> {
         let makes_links = self.tls_replication || self.tls_cluster;
         if self.tls_port == 0 && !makes_links && !self.metrics_tls {
@@ -56,32 +55,33 @@ impl Config {
         }
     }
 
-    /// What the links of a replica or a Sentinel are encrypted with, if they are.
+    /// Returns the TLS context for the links of a replica or a Sentinel, if they use TLS.
     pub fn replication_tls(&self) -> Option<Context> {
         self.tls.clone().filter(|_| self.tls_replication)
     }
 
-    /// What the cluster bus and MIGRATE are encrypted with, if they are.
+    /// Returns the TLS context for the cluster bus and MIGRATE, if they use TLS.
     pub fn cluster_tls(&self) -> Option<Context> {
         self.tls.clone().filter(|_| self.tls_cluster)
     }
 
-    /// The port at which the other members of a group reach this one.
+    /// Returns the port at which the other members of a replication group reach this node.
     pub fn replication_port(&self) -> u16 {
         if self.tls_replication && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
-    /// `port`, or `tls-port` where that is the only one.
+    /// Returns `port`, or `tls-port` if that is the only port.
     pub fn main_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
     }
 
-    /// `port` and `tls-port` as far as they are in use, with their names in INFO and the log.
+    /// Iterates over the enabled ports among `port` and `tls-port`, with their names in INFO and the log.
     pub fn ports(&self) -> impl Iterator<Item = (&'static str, u16)> {
         [("tcp", self.port), ("tls", self.tls_port)].into_iter().filter(|(_, port)| *port != 0)
     }
 
-    /// Whether the core endpoints use TLS. A node whose only port is `tls-port` has no plain ones, and only opening `port` makes them plain.
+    /// Returns whether the core endpoints use TLS. They do if `tls-port` is the only port, and then switch to plaintext
+    /// only when `port` is enabled.
     pub fn has_tls_core_endpoints(&self) -> bool {
         let knows_tls = self.tls_port != 0 || !self.tls_cert_file.is_empty() || self.had_tls_core_endpoints;
         self.tls_cluster || (self.port == 0 && knows_tls)

@@ -1,10 +1,10 @@
-//! What a directive's value can be: its kinds, and how each is read from words and printed.
+//! The kinds of directive values, and how each kind is parsed and printed.
 //!
 //! Invariants
-//! - a `Setting` that `Kind::read` returned is within the bounds of that kind
-//! - `Kind::read` of the words of `Kind::lines` gives the same setting again (what CONFIG REWRITE depends on)
+//! - A `Setting` returned by `Kind::read` is within the bounds of its kind.
+//! - `Kind::read` parses the output of `Kind::lines` back to the same setting. CONFIG REWRITE depends on this.
 //!
-//! Error texts are Redis 7's. Knows nothing of files, directive names or the command line.
+//! Error texts match Redis 7. Knows nothing about files, directive names or the command line.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -18,10 +18,10 @@ use crate::types::byte_text::{decode, decode_os, encode};
 use crate::types::numbers::{parse_i64, parse_memory};
 use crate::types::quote::{quote, quote_if_needed};
 
-/// Why a value was not taken, in Redis's words.
+/// The reason why a value was rejected, worded as in Redis.
 pub type Reason = Cow<'static, str>;
 
-/// As many addresses as Redis takes in one `bind`.
+/// The maximum number of addresses in `bind`, as in Redis.
 const MAX_BIND_ADDRESSES: usize = 16;
 const OOM_SCORE_LIMIT: i32 = 2000;
 const KEYSPACE_EVENT_CLASSES: &str = "Ag$lshzxeKEtmdn";
@@ -34,7 +34,7 @@ pub enum Kind {
         min: i64,
         max: i64,
     },
-    /// Bytes, with the units of redis.conf.
+    /// A size in bytes, with an optional redis.conf unit.
     Bytes {
         min: u64,
         max: u64,
@@ -48,13 +48,13 @@ pub enum Kind {
     /// Several of these words.
     Choices(&'static [&'static str]),
     Text,
-    /// An IP address, or nothing.
+    /// An IP address, or empty.
     IpAddress,
-    /// Something that the node announces, or nothing.
+    /// A name or address that the node announces, or empty.
     Name(Name),
-    /// A name without a folder.
+    /// A file name without a directory.
     FileName,
-    /// An existing folder.
+    /// An existing directory.
     Directory,
     TitleTemplate,
     Secret,
@@ -66,7 +66,7 @@ pub enum Kind {
     KeyspaceEvents,
     /// `host port`, or `no one`.
     Master,
-    /// A line of a configuration file that is no value: its syntax.
+    /// A configuration line that stores no value. Holds the line's syntax.
     Line(&'static str),
 }
 
@@ -83,7 +83,7 @@ pub enum Setting {
 }
 
 impl Kind {
-    /// Whether a line may carry several words for it, and CONFIG SET splits its argument at spaces.
+    /// Returns whether a value may have several words, in which case CONFIG SET splits its argument at spaces.
     pub fn takes_several_words(&self) -> bool {
         matches!(
             self,
@@ -97,7 +97,7 @@ impl Kind {
         )
     }
 
-    /// The value that `words` say. `current` is what the directive has so far: some kinds change only a part of it.
+    /// Parses `words` into a value. `current` is the previous value, because some kinds update only part of it.
     pub fn read(&self, words: &[String], current: Option<&Setting>) -> Result<Setting, Reason> {
         if self.takes_several_words() {
             return self.read_several(words, current);
@@ -155,7 +155,7 @@ impl Kind {
         }
     }
 
-    /// The value as CONFIG GET prints it.
+    /// Formats the value as CONFIG GET prints it.
     pub fn show(&self, setting: &Setting) -> String {
         match (self, setting) {
             (Kind::Octal { .. }, Setting::Number(number)) => format!("{number:o}"),
@@ -172,7 +172,7 @@ impl Kind {
         }
     }
 
-    /// The value as it is written to a configuration file: what follows the name, one item a line.
+    /// Formats the value for a configuration file. Each item is the text after the directive name on one line.
     pub fn lines(&self, setting: &Setting) -> Vec<String> {
         match (self, setting) {
             (Kind::Bytes { .. }, Setting::Number(number)) => {
@@ -191,7 +191,7 @@ impl Kind {
         }
     }
 
-    /// What a value may be, in words for an operator.
+    /// Describes the allowed values for an operator.
     pub fn allowed(&self) -> String {
         match self {
             Kind::YesNo => "yes or no".to_owned(),
@@ -205,7 +205,7 @@ impl Kind {
             Kind::Bytes { min, max } => format!("a size from {min} to {max} bytes, or with a unit such as 64kb"),
             Kind::Octal { max } => format!("octal permissions from 0 to {max:o}"),
             Kind::Choice(names) => format!("one of {}", names.join(", ")),
-            Kind::Choices(names) => format!("some of {}", names.join(", ")),
+            Kind::Choices(names) => format!("one or more of {}", names.join(", ")),
             Kind::Text => "text".to_owned(),
             Kind::Name(name) => format!("{}; empty for none", name.describe()),
             Kind::IpAddress => "an IP address; empty for none".to_owned(),
@@ -216,10 +216,12 @@ impl Kind {
             Kind::Addresses => {
                 format!("up to {MAX_BIND_ADDRESSES} addresses; * and ::* stand for all, a leading - makes one optional")
             }
-            Kind::OutputLimits => "normal|replica|pubsub HARD-LIMIT SOFT-LIMIT SOFT-SECONDS, several times".to_owned(),
+            Kind::OutputLimits => {
+                "normal|replica|pubsub HARD-LIMIT SOFT-LIMIT SOFT-SECONDS, repeated for each class".to_owned()
+            }
             Kind::Percentiles => "percentiles from 0 to 100, or \"\" for none".to_owned(),
             Kind::OomScores => format!("three integers from -{OOM_SCORE_LIMIT} to {OOM_SCORE_LIMIT}"),
-            Kind::SavePoints => "SECONDS CHANGES, several times, or \"\" for none".to_owned(),
+            Kind::SavePoints => "one or more pairs of SECONDS CHANGES, or \"\" for none".to_owned(),
             Kind::KeyspaceEvents => format!("letters of {KEYSPACE_EVENT_CLASSES}, or \"\" for none"),
             Kind::Master => "HOST PORT, or no one".to_owned(),
             Kind::Line(syntax) => (*syntax).to_owned(),
@@ -227,7 +229,7 @@ impl Kind {
     }
 }
 
-/// The largest size that Redis's signed 64-bit directives take.
+/// The largest size that Redis's signed 64-bit directives accept.
 pub(super) const MAX_SIGNED: u64 = i64::MAX as u64;
 
 fn braced(name: &str) -> String {
@@ -263,7 +265,7 @@ fn read_bytes(word: &str, min: u64, max: u64) -> Result<Setting, Reason> {
     within(i128::from(bytes), i128::from(min), i128::from(max))
 }
 
-/// A size with the largest unit that divides it, as CONFIG REWRITE writes it.
+/// Formats a size with the largest unit that divides it, as CONFIG REWRITE does.
 fn write_bytes(bytes: u64) -> String {
     match bytes {
         0 => "0".to_owned(),
@@ -289,7 +291,7 @@ fn read_choice(word: &str, names: &'static [&'static str]) -> Result<&'static st
     name.ok_or_else(|| format!("argument(s) must be one of the following: {}", names.join(", ")).into())
 }
 
-/// Of the only kind that combines words: what a shutdown by signal does.
+/// Parses a `Kind::Choices` value. Only the `shutdown-on-*` directives use this kind.
 fn read_choices(words: &[String], names: &'static [&'static str]) -> Result<Setting, Reason> {
     if words.is_empty() {
         return Err("wrong number of arguments".into());
@@ -302,7 +304,8 @@ fn read_choices(words: &[String], names: &'static [&'static str]) -> Result<Sett
     Ok(Setting::Words(in_table_order.collect()))
 }
 
-/// Redis changes its working directory at once, so a relative path is relative to the directory named last.
+/// Resolves a directory. A relative path is relative to the previous `dir`, because Redis changes directory
+/// immediately.
 fn read_directory(word: &str, current: Option<&Setting>) -> Result<Setting, Reason> {
     let base = match current {
         Some(Setting::Text(directory)) => decode_os(directory),
@@ -315,7 +318,7 @@ fn read_directory(word: &str, current: Option<&Setting>) -> Result<Setting, Reas
     Ok(Setting::Text(encode(path.as_os_str().as_encoded_bytes())))
 }
 
-/// What the kernel says, without Rust's error number behind it.
+/// Returns the OS error message without Rust's "(os error N)" suffix.
 pub(super) fn system_error(error: &std::io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or_default().to_owned()
@@ -389,7 +392,7 @@ fn read_oom_scores(words: &[String]) -> Result<Setting, Reason> {
 }
 
 fn read_save_points(words: &[String]) -> Result<Setting, Reason> {
-    // Some write them all in one pair of quotes.
+    // Some configurations put all save points in one quoted string.
     let words: Vec<String> = words.iter().flat_map(|word| word.split_whitespace()).map(str::to_owned).collect();
     let valid = |point: &[String]| {
         let numbers = point.iter().map(|word| word.parse::<i64>().ok());
