@@ -1,4 +1,4 @@
-//! Whether a user may run a command with these arguments, and what is said if not.
+//! ACL permission checks: whether a user may run a command with given arguments, and the error if not.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::commands::{Acl, Command, Error, Flags, Handler, KeyAccess, Outcome, S
 use crate::pubsub::Kind;
 use crate::resp::Args;
 
-/// A command whose number of arguments is right, and the database that it is to run in.
+/// A command to check, with valid arity, and the database that it runs in.
 pub struct Request<'a> {
     pub commands: &'a Commands,
     pub id: CommandId,
@@ -19,7 +19,7 @@ pub struct Request<'a> {
     pub database: usize,
 }
 
-/// What was not allowed. Of the reasons that several selectors have, the last in this order is told.
+/// The reason for a denial. If selectors fail for different reasons, the variant listed last is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     Database,
@@ -30,7 +30,7 @@ pub enum Reason {
     TlsCertificate,
 }
 
-/// What was denied to whom.
+/// A denied access: the reason, the user and the object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     pub reason: Reason,
@@ -45,7 +45,7 @@ impl Denial {
         Denial { reason, user: clip(user), object: clip(object) }
     }
 
-    /// For the client that was denied.
+    /// Returns the error reply for the denied client.
     pub fn error(&self, prefix: &str) -> Error {
         let text = match self.reason {
             Reason::Database => b"No permissions to access database".to_vec(),
@@ -56,7 +56,7 @@ impl Denial {
         Error::concat(&[prefix.as_bytes(), &text])
     }
 
-    /// For ACL DRYRUN.
+    /// Returns the explanation that ACL DRYRUN gives.
     pub fn explain(&self) -> Vec<u8> {
         let (before, after) = match self.reason {
             Reason::Database => ("access database ", ""),
@@ -68,7 +68,7 @@ impl Denial {
             .concat()
     }
 
-    /// For a command that was allowed when it was queued, and is not at EXEC.
+    /// Returns the error for a command that was allowed when MULTI queued it but is denied at EXEC.
     pub fn error_in_block(&self) -> Error {
         let what = match self.reason {
             Reason::Database => "access the specified database",
@@ -85,18 +85,19 @@ impl Denial {
 
 impl User {
     pub fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
-        let Some(mut told) = objection(&self.root, request) else { return Ok(()) };
+        let Some(mut reported) = objection(&self.root, request) else { return Ok(()) };
         for selector in &self.others {
             let Some(next) = objection(selector, request) else { return Ok(()) };
-            told = told.max(next);
+            reported = reported.max(next);
         }
-        let (reason, index) = told;
+        let (reason, index) = reported;
         let object =
             if index == 0 { request.commands.full_name(request.id).as_bytes() } else { request.args.get(index) };
         Err(Denial::new(reason, self.name().as_bytes(), object))
     }
 
-    /// BY and GET of SORT may read any key. As in Redis, this is an error of the running command, which neither MULTI nor ACL DRYRUN foresees.
+    /// Checks the BY and GET options of SORT, which may read any key. As in Redis, a denial is a run-time error that
+    /// neither MULTI nor ACL DRYRUN detects in advance.
     pub fn check_sort(&self, request: &Request<'_>) -> Outcome {
         let suffices = |selector: &Selector| selector.allows_every_key(READ) && objection(selector, request).is_none();
         match sort::option_with_pattern(request.commands.get(request.id).name, &request.args) {
@@ -115,7 +116,7 @@ impl User {
     }
 }
 
-/// Why a selector does not allow a request, with the index of the argument; 0 stands for the command.
+/// Returns why the selector denies the request, and the index of the offending argument (0 for the command itself).
 fn objection(selector: &Selector, request: &Request<'_>) -> Option<(Reason, usize)> {
     let (command, args) = (request.commands.get(request.id), &request.args);
     if let Some(index) = selector.databases.as_ref().and_then(|allowed| denied_database(allowed, command, request)) {
@@ -134,17 +135,18 @@ fn denied_key(selector: &Selector, command: &Command, args: &Args<'_>) -> Option
     if selector.all_keys {
         return None;
     }
-    // The writes that follow on such a connection are not checked one by one.
+    // The writes that follow on a slot migration connection are not checked individually.
     if command.name == "syncslots" && !selector.allows_every_key(WRITE) {
         return Some(0);
     }
-    // Arguments in which no keys can be found are the handler's to refuse.
+    // If the keys cannot be extracted, the command handler rejects the arguments.
     let mut keys = keys::keys(command, args).ok()?;
     keys.find(|(index, access)| !selector.allows_key(args.get(*index), permissions_for(*access)))
         .map(|(index, _)| index)
 }
 
-/// Neither is needed to learn that a key exists, or its type or size: any pattern that matches will do.
+/// Returns the key permissions that an access needs. Checking a key's existence, type or size needs neither READ nor
+/// WRITE, so any matching pattern allows it.
 fn permissions_for(access: KeyAccess) -> u8 {
     let writes = access.has(KeyAccess::INSERT) || access.has(KeyAccess::UPDATE) || access.has(KeyAccess::DELETE);
     (if access.has(KeyAccess::ACCESS) { READ } else { 0 }) | (if writes { WRITE } else { 0 })

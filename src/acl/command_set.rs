@@ -1,4 +1,4 @@
-//! The commands that a selector allows: a bit for each, and the rules that led there.
+//! The set of commands that an ACL selector allows: one bit per command, plus the rules that produced the set.
 
 use super::rules::{RuleError, SYNTAX, has_spaces};
 use crate::commands::Acl;
@@ -7,7 +7,7 @@ use crate::resp::Args;
 
 const UNKNOWN: RuleError = "Unknown command or category name in ACL";
 
-/// Commands of Redis and Valkey that rules may name although the command table lacks them, so that their users can be taken over unchanged.
+/// Redis and Valkey commands that Basalt lacks but accepts in rules, so that existing ACLs load unchanged.
 const FOREIGN: &[&[u8]] = &[b"client|import-source"];
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -21,11 +21,11 @@ pub(super) enum Sign {
 pub(super) struct CommandSet {
     /// `+@all` or `-@all`.
     base: Sign,
-    /// By command id: those for which the opposite of `base` holds.
+    /// A bitmap, indexed by command ID, of the commands for which the opposite of `base` applies.
     exceptions: Vec<u64>,
     /// `+select|0`: commands that are allowed only with this first argument.
     first_arguments: Vec<(CommandId, Vec<u8>)>,
-    /// The rules since `base`, in lower case, without those that a later one for the same name has replaced.
+    /// The rules applied after `base`, in lower case. A later rule for the same name replaces an earlier one.
     rules: Vec<(Sign, Vec<u8>)>,
 }
 

@@ -1,4 +1,5 @@
-//! Users in files: the ACL file (`aclfile`), or the `user` directives of the configuration. Errors are for the operator, and name file and line.
+//! Loads and saves users in the ACL file (`aclfile`) or as `user` directives in the configuration. Errors are written
+//! for the operator and name the file and line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -10,10 +11,10 @@ use super::{Compiler, DEFAULT_USER, User, Users};
 use crate::config::{self, Config, LineOrigin, UserLine, text};
 use crate::types::quote::quote_if_needed;
 
-/// All users of a node by their names, the default user among them.
+/// All users of a node by name, including the default user.
 pub type Declared = BTreeMap<String, User>;
 
-/// The users that the configuration asks for.
+/// Loads the users that the configuration declares, either directly or through `aclfile`.
 pub fn load(compiler: Compiler<'_>) -> Result<Declared, String> {
     let Config { aclfile, users, .. } = compiler.config;
     match (aclfile.is_empty(), users.is_empty()) {
@@ -25,7 +26,7 @@ pub fn load(compiler: Compiler<'_>) -> Result<Declared, String> {
     }
 }
 
-/// Unlike the configuration, the ACL file knows no quotes.
+/// Parses the ACL file. Unlike the configuration file, it does not support quoting.
 fn read(file: &Path) -> Result<Vec<UserLine>, String> {
     let path = file.display();
     let mut bytes = Vec::new();
@@ -38,7 +39,7 @@ fn read(file: &Path) -> Result<Vec<UserLine>, String> {
     let mut lines = Vec::new();
     let text =
         text::lines(&bytes).map_err(|reason| format!("Error loading ACLs: '{path}' cannot be read: {reason}"))?;
-    // A quote in a password does not protect a CR here.
+    // A CR ends the line here even if it follows a quote in a password.
     let text = text.iter().flat_map(|line| line.trim_ascii_end().split(|byte| *byte == b'\r'));
     for (line, number) in text.zip(1..) {
         let hint = text::likely_cause(line);
@@ -65,7 +66,8 @@ fn with_hint(error: String, hint: Option<&str>) -> String {
     }
 }
 
-/// One file declares a user once. Of several files the last counts, as CONFIG REWRITE repeats the users of included files and the command line.
+/// Compiles user declarations. A file may declare a user only once. Across files the last declaration wins, because
+/// CONFIG REWRITE repeats the users of included files and the command line.
 fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<Declared, String> {
     let mut users = Declared::from([(DEFAULT_USER.to_owned(), User::default_with(&compiler.config.requirepass))]);
     let mut seen = BTreeSet::new();
@@ -85,7 +87,7 @@ fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<Declared, Strin
     Ok(users)
 }
 
-/// Replaces the ACL file in one step.
+/// Replaces the ACL file with the given users.
 pub fn save(users: &Users, path: &Path) -> io::Result<()> {
     let text: Vec<u8> = users.iter().flat_map(|user| user.describe().into_iter().chain([b'\n'])).collect();
     if text.len() as u64 > MAX_FILE_BYTES {
@@ -94,7 +96,8 @@ pub fn save(users: &Users, path: &Path) -> io::Result<()> {
     config::replace(path, &text)
 }
 
-/// The `user` directives for CONFIG REWRITE. A default user that follows from `requirepass` gets none, which would override a later edit of that.
+/// Returns the `user` directives for CONFIG REWRITE. A default user implied by `requirepass` is omitted, because its
+/// directive would override a later edit of `requirepass`.
 pub fn directives(users: &Users, config: &Config) -> Vec<String> {
     if !config.aclfile.is_empty() {
         return Vec::new();
@@ -103,7 +106,8 @@ pub fn directives(users: &Users, config: &Config) -> Vec<String> {
     let implied = User::default_with(&config.requirepass);
     let directive =
         |user: &User| user.describe().split(|byte| *byte == b' ').map(quote_if_needed).collect::<Vec<_>>().join(" ");
-    // An included file is not rewritten, so a deleted user that it declares can only be left without any rights.
+    // Included files are not rewritten, so a deleted user that is declared in one can only be stripped of its
+    // permissions.
     let is_included =
         |line: &&UserLine| matches!(&line.origin, LineOrigin::File(path) if Some(path) != config.file.as_ref());
     let mut deleted: BTreeSet<&[u8]> = config.users.iter().filter(is_included).map(|line| &line.name[..]).collect();

@@ -1,6 +1,7 @@
-//! ACL LOG: what was denied lately, like denials counted together.
+//! ACL LOG: recent denials, with identical denials merged into one entry.
 //!
-//! Each core records in a log of its own, so that denials cost the others nothing. When somebody asks, the node's log absorbs those of the cores.
+//! Each shard has its own log, so recording a denial needs no cross-shard traffic. ACL LOG merges the shards' logs into
+//! the node's log.
 
 use std::collections::VecDeque;
 
@@ -8,7 +9,7 @@ use super::check::{Denial, Reason};
 use super::limits::{GROUPED_ENTRIES, GROUPED_WITHIN_US};
 use crate::resp::Writer;
 
-/// Where the denied command stood.
+/// The context in which the denied command ran.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
     TopLevel,
@@ -21,19 +22,20 @@ struct Entry {
     denial: Denial,
     context: Context,
     count: u64,
-    /// The last client that it happened to, as in CLIENT LIST.
+    /// The most recently denied client, in CLIENT LIST format.
     client: String,
     created_us: u64,
     updated_us: u64,
-    /// `acllog-max-len` at that time: as in Redis, a new value takes effect with the next denial.
+    /// The value of `acllog-max-len` when the entry was recorded. As in Redis, a new value takes effect at the next
+    /// denial.
     max_len: usize,
-    /// While logs are absorbed: the one that it comes from. What one log has kept apart stays apart.
+    /// The index of the source log, set only during a merge. Separate entries of one log are never combined.
     source: Option<usize>,
 }
 
 #[derive(Default)]
 pub struct Log {
-    /// The newest first.
+    /// The entries, newest first.
     entries: VecDeque<Entry>,
     next_id: u64,
 }
@@ -66,7 +68,7 @@ impl Log {
         self.entries.truncate(max_len);
     }
 
-    /// Takes over the entries of other logs in the order of time. Those that they have dropped leave a gap in the ids.
+    /// Merges the entries of other logs in time order. Entries that those logs have dropped leave a gap in the IDs.
     pub fn absorb(&mut self, logs: Vec<Log>) {
         self.next_id += logs.iter().map(|log| log.next_id - log.entries.len() as u64).sum::<u64>();
         let mut entries = Vec::new();
@@ -82,7 +84,7 @@ impl Log {
         self.entries.clear();
     }
 
-    /// The reply to ACL LOG.
+    /// Writes the reply to ACL LOG.
     pub fn write(&self, out: &mut Writer<'_>, count: usize, now_us: u64) {
         out.array(self.entries.len().min(count));
         self.entries.iter().take(count).for_each(|entry| entry.write(out, now_us));

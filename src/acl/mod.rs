@@ -1,16 +1,17 @@
-//! Access control lists: users, the rules that say what each may do, the log of what was denied, and the ACL file.
+//! Access control lists: users, their permission rules, the log of denials, and the ACL file.
 //!
-//! Rules are compiled when they are set: a [`User`] has, for each of its selectors, a bit for every command and lists of key patterns, channel patterns
-//! and databases. A user is never changed in place; a change makes a new one.
+//! Rules are compiled when they are set. Each selector of a [`User`] holds one bit per command, and lists of key
+//! patterns, channel patterns and databases. Users are immutable: a change creates a new `User`.
 //!
-//! Guarantees
-//! - rules and files are applied as a whole or not at all
-//! - the description of a user, read again as rules, gives the same permissions
-//! - the keys that are checked are those that routing and locking find (`commands/keys.rs`)
-//! - a password is kept only as its SHA-256 digest, and compared in constant time
-//! - checking a command that is allowed takes no lock
+//! Invariants
+//! - A list of rules or a file is applied completely or not at all.
+//! - Parsing a user's description as rules gives the same permissions.
+//! - The keys that are checked are the same keys that routing and locking use (`commands/keys.rs`).
+//! - Passwords are stored only as SHA-256 digests and compared in constant time.
+//! - Checking an allowed command takes no lock.
 //!
-//! Knows the command table and the configuration; nothing of connections or cores. `shard/access.rs` checks, `shard/server/acl.rs` has the commands.
+//! Depends on the command table and the configuration, and knows nothing about connections or shards. `shard/access.rs`
+//! runs the checks, and `shard/server/acl.rs` implements the commands.
 
 mod check;
 mod command_set;

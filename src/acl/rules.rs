@@ -1,4 +1,4 @@
-//! From the words of ACL SETUSER, a `user` directive or a line of the ACL file to a user.
+//! Compiles ACL rules into a user. The rules come from ACL SETUSER, a `user` directive or a line of the ACL file.
 
 use super::limits::MAX_RULES;
 use super::selector::Selector;
@@ -7,12 +7,12 @@ use crate::commands::lookup::Commands;
 use crate::config::{ChannelsDefault, Config};
 use crate::types::quote::is_blank;
 
-/// Why a rule is refused, in Redis's words.
+/// The reason why a rule is rejected, worded as in Redis.
 pub(super) type RuleError = &'static str;
 
 pub(super) const SYNTAX: RuleError = "Syntax error";
 
-/// What rules are compiled against.
+/// The command table and configuration that rules are compiled against.
 #[derive(Clone, Copy)]
 pub struct Compiler<'a> {
     pub commands: &'a Commands,
@@ -20,7 +20,7 @@ pub struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
-    /// A user that is switched off and may use no command.
+    /// Creates a disabled user that may run no commands.
     pub fn new_user(self, name: &[u8]) -> Result<User, String> {
         match std::str::from_utf8(name) {
             _ if has_spaces(name) => Err("Usernames can't contain spaces or null characters".to_owned()),
@@ -35,7 +35,7 @@ impl Compiler<'_> {
         selector
     }
 
-    /// The user with these rules applied in order. The error shows no password.
+    /// Applies the rules to `user` in order. The error never contains a password.
     pub fn apply<'w>(self, mut user: User, words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
         for rule in join_selectors(words)? {
             user.apply(&rule, self)
@@ -48,7 +48,7 @@ impl Compiler<'_> {
     }
 }
 
-/// Makes one rule of the words from an opening parenthesis to a closing one.
+/// Joins the words of each parenthesized selector into a single rule.
 fn join_selectors<'w>(mut words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<Vec<u8>>, String> {
     let mut rules = Vec::new();
     while let Some(first) = words.next() {
@@ -63,7 +63,7 @@ fn join_selectors<'w>(mut words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<V
     Ok(rules)
 }
 
-/// A rule up to where a password begins: errors at the start go to the log.
+/// Returns the rule with any password redacted, because start-up errors are logged.
 fn shown(rule: &[u8]) -> String {
     let begins_word = |at: usize| at == 0 || rule[at - 1] == b'(' || rule[at - 1].is_ascii_whitespace();
     match (0..rule.len()).find(|at| b"<>".contains(&rule[*at]) && begins_word(*at)) {
@@ -72,7 +72,7 @@ fn shown(rule: &[u8]) -> String {
     }
 }
 
-/// Whether this would not be one word in a file.
+/// Returns whether `word` contains whitespace or NUL, so that it could not be written to a file as one word.
 pub(super) fn has_spaces(word: &[u8]) -> bool {
     word.iter().any(|byte| *byte == 0 || is_blank(*byte))
 }

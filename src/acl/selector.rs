@@ -1,4 +1,5 @@
-//! One set of permissions: commands, keys, channels and databases. A command needs one selector that allows all of it.
+//! An ACL selector: one set of permissions for commands, keys, channels and databases. A command runs only if a single
+//! selector allows everything that it accesses.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ const AFTER_ALL_KEYS: RuleError = "Adding a pattern after the * pattern (or the 
 const AFTER_ALL_CHANNELS: RuleError = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
     does not have any effect. Try 'resetchannels' to start with an empty list of channels";
 
-/// The bits of what may be done to a key.
+/// The permission bits of a key pattern.
 pub(super) const READ: u8 = 1;
 pub(super) const WRITE: u8 = 2;
 
@@ -31,7 +32,7 @@ pub(super) struct Selector {
     keys: Vec<KeyPattern>,
     pub all_channels: bool,
     channels: Vec<Vec<u8>>,
-    /// `None`: all.
+    /// The allowed databases, or `None` for all.
     pub databases: Option<BTreeSet<usize>>,
 }
 
@@ -60,7 +61,7 @@ impl Selector {
         self.all_channels || self.channels.iter().any(|glob| glob::matches(glob, channel, Case::Sensitive))
     }
 
-    /// A pattern of PSUBSCRIBE must be one of the selector's, letter for letter.
+    /// Returns whether PSUBSCRIBE may use `pattern`. It must equal one of the selector's patterns exactly.
     pub fn allows_channel_pattern(&self, pattern: &[u8]) -> bool {
         self.all_channels || self.channels.iter().any(|glob| glob == pattern)
     }
@@ -128,7 +129,7 @@ impl Selector {
         1 + self.keys.len() + self.channels.len() + self.commands.rule_count()
     }
 
-    // Descriptions. They name databases only where these are restricted, so that Redis can read all others.
+    // Descriptions. Databases are listed only if they are restricted, so that Redis can parse all other descriptions.
 
     pub fn describe(&self) -> Vec<u8> {
         let reset = if self.all_channels { Vec::new() } else { b"resetchannels".to_vec() };
@@ -142,12 +143,12 @@ impl Selector {
         parts.join(&b' ')
     }
 
-    /// How many fields [`Selector::write_fields`] writes.
+    /// Returns the number of fields that [`Selector::write_fields`] writes.
     pub fn field_count(&self) -> usize {
         3 + usize::from(self.databases.is_some())
     }
 
-    /// Its part of the reply to ACL GETUSER.
+    /// Writes this selector's part of the ACL GETUSER reply.
     pub fn write_fields(&self, out: &mut Writer<'_>) {
         let fields = [
             ("commands", self.commands.describe()),
@@ -161,7 +162,7 @@ impl Selector {
     }
 
     fn describe_keys(&self) -> Vec<u8> {
-        // Also after `%R~* %W~*`: a pattern behind `~*` could not be read again.
+        // This also covers `%R~* %W~*`: a description with another pattern after `~*` would not parse.
         if self.allows_every_key(READ | WRITE) {
             return b"~*".to_vec();
         }

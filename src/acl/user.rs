@@ -1,4 +1,4 @@
-//! A user: how it logs in, and its selectors.
+//! An ACL user: its credentials and its selectors.
 
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use subtle::{Choice, ConstantTimeEq};
@@ -20,12 +20,12 @@ const NO_SUCH_PASSWORD: RuleError = "The password you are trying to remove from 
 pub struct User {
     name: String,
     is_enabled: bool,
-    /// `nopass`.
+    /// The `nopass` flag.
     takes_any_password: bool,
-    /// Only remembered: the payloads of RESTORE are always checked.
+    /// The `skip-sanitize-payload` flag. It has no effect, because RESTORE payloads are always validated.
     skips_sanitizing: bool,
     passwords: Vec<PasswordHash>,
-    /// What the rules outside of parentheses allow.
+    /// The root selector, built from the rules outside parentheses.
     pub(super) root: Selector,
     pub(super) others: Vec<Selector>,
 }
@@ -47,12 +47,12 @@ impl User {
         User::new(name, Selector::default())
     }
 
-    /// The default user where no rule names it.
+    /// Returns the default user as it is when no rule declares it.
     pub fn default_with(requirepass: &Secret) -> User {
         User { is_enabled: true, ..User::new(DEFAULT_USER, Selector::unrestricted()) }.with_password(requirepass)
     }
 
-    /// The same user with this password alone; with `nopass` if it is empty.
+    /// Returns a copy of the user with this as its only password, or with `nopass` if the password is empty.
     pub fn with_password(&self, password: &Secret) -> User {
         let passwords = Vec::from_iter(password.is_set().then(|| PasswordHash::of(password.expose())));
         User { takes_any_password: passwords.is_empty(), passwords, ..self.clone() }
@@ -70,7 +70,7 @@ impl User {
         self.takes_any_password
     }
 
-    /// Whether no command of this user needs to be checked.
+    /// Returns whether the user may do everything, so that permission checks can be skipped.
     pub fn is_unrestricted(&self) -> bool {
         self.selectors().any(Selector::is_unrestricted)
     }
@@ -124,7 +124,7 @@ impl User {
         let mut selector = compiler.new_selector();
         for rule in rules.split(u8::is_ascii_whitespace).filter(|rule| !rule.is_empty()) {
             selector.apply(rule, compiler.commands)?;
-            // In a file, that parenthesis would end the selector.
+            // When saved to a file and read back, this parenthesis would end the selector.
             if rule.ends_with(b")") {
                 return Err(SYNTAX);
             }
@@ -149,7 +149,7 @@ impl User {
         flags
     }
 
-    /// Its line in ACL LIST and the ACL file.
+    /// Returns the user's line for ACL LIST and the ACL file.
     pub fn describe(&self) -> Vec<u8> {
         let mut parts = vec![format!("user {} {}", self.name, self.flags().join(" ")).into_bytes()];
         parts.extend(self.passwords.iter().map(|hash| format!("#{}", hash.hex()).into_bytes()));
@@ -158,7 +158,7 @@ impl User {
         parts.join(&b' ')
     }
 
-    /// The reply to ACL GETUSER.
+    /// Writes the reply to ACL GETUSER.
     pub fn write(&self, out: &mut Writer<'_>) {
         let flags = self.flags();
         out.map(3 + self.root.field_count());

@@ -1,4 +1,4 @@
-//! The users of a node, as one core has them. Each core has its own copy, so that holding a user touches no memory of another.
+//! One shard's copy of the user table. With a copy per shard, holding a reference to a user touches no shared memory.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -6,19 +6,19 @@ use std::rc::Rc;
 use super::user::{DEFAULT_USER, PasswordHash, User};
 use crate::config::Secret;
 
-/// What every core is to do to its copy.
+/// An update that every shard applies to its user table.
 #[derive(Default)]
 pub struct Change {
-    /// Users that are new, or replace those of their names.
+    /// Users to add, or to replace existing users of the same name.
     pub set: Vec<User>,
-    /// Never the default user.
+    /// The names of the users to delete. Never includes the default user.
     pub removed: Vec<String>,
 }
 
 pub struct Users(BTreeMap<String, Rc<User>>);
 
 impl Users {
-    /// The default user alone.
+    /// Creates a table that contains only the default user.
     pub fn new(requirepass: &Secret) -> Users {
         Users(BTreeMap::from([(DEFAULT_USER.to_owned(), Rc::new(User::default_with(requirepass)))]))
     }
@@ -39,19 +39,20 @@ impl Users {
         &self.0[DEFAULT_USER]
     }
 
-    /// Whether a connection is the default user's without AUTH.
+    /// Returns whether connections are logged in as the default user without AUTH.
     pub fn are_open(&self) -> bool {
         let default = self.default_user();
         default.is_enabled() && default.takes_any_password()
     }
 
-    /// The user, if it is enabled and has this password. The password is hashed whether or not there is such a user.
+    /// Returns the user if it is enabled and accepts the password. The password is hashed even if the user does not
+    /// exist.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Rc<User>> {
         let hash = std::hint::black_box(PasswordHash::of(password));
         self.get(name).filter(|user| user.accepts(&hash))
     }
 
-    /// In the order of their names.
+    /// Iterates over the users in name order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &User> {
         self.0.values().map(|user| &**user)
     }
