@@ -1,4 +1,4 @@
-//! A blocking client of a node, and the command line options that say where the node is.
+//! A blocking RESP client for the admin tools, and its command-line connection options.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -15,13 +15,14 @@ use crate::resp::reply::{self, Reply};
 use crate::resp::write_command;
 
 const READ_BYTES: usize = 64 << 10;
-/// A longer reply is an I/O error.
+/// The maximum size of an oversized reply that is skipped. A longer reply is an I/O error.
 const MAX_SKIPPED_BYTES: u64 = 64 << 20;
 
 trait Stream: Read + Write + Send {}
 impl<S: Read + Write + Send> Stream for S {}
 
-/// After an I/O error it is of no further use. A reply beyond the bounds of [`reply`] reads as an error reply.
+/// A blocking connection to a node. It is unusable after an I/O error. A reply that exceeds the limits of [`reply`] is
+/// returned as an error reply.
 pub struct Client {
     stream: Box<dyn Stream>,
     input: Vec<u8>,
@@ -32,7 +33,7 @@ impl Client {
         Client { stream: Box::new(stream), input: Vec::new() }
     }
 
-    /// A refusal is an error of the kind `PermissionDenied`.
+    /// Authenticates with AUTH. Fails with `PermissionDenied` if the node rejects the credentials.
     pub fn log_in(&mut self, user: &[u8], password: &[u8]) -> io::Result<()> {
         match self.ask(&[b"AUTH", user, password])? {
             Reply::Error(text) => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
@@ -40,7 +41,7 @@ impl Client {
         }
     }
 
-    /// Runs a command. An error reply is a reply.
+    /// Sends a command and returns its reply. An error reply is returned as `Ok`.
     pub fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
         let mut request = Vec::new();
         write_command(&mut request, words.len(), words.iter().map(AsRef::as_ref));
@@ -58,7 +59,7 @@ impl Client {
             if let Some((reply, len)) = parsed {
                 self.input.drain(..len);
                 return Ok(match reply {
-                    // The tools print these to a terminal.
+                    // Strip control characters, because the tools print errors to a terminal.
                     Reply::Error(text) => Reply::Error(text.replace(char::is_control, "?")),
                     reply => reply,
                 });
@@ -68,14 +69,15 @@ impl Client {
                 Ok(len) => self.input.extend_from_slice(&buffer[..len]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    return Err(io::Error::new(ErrorKind::TimedOut, "the node does not answer in time"));
+                    return Err(io::Error::new(ErrorKind::TimedOut, "the node did not respond in time"));
                 }
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Discards the reply that has begun, which is the only one under way. Any client of the node can make one long, with its name or a key.
+    /// Discards the partly read reply, which is the only one in flight. Any client of the node can cause an oversized
+    /// reply through a long client name or key.
     fn skip(&mut self) -> io::Result<()> {
         let malformed = || io::Error::other("the reply is malformed or too long");
         let begun = std::mem::take(&mut self.input);
@@ -98,13 +100,13 @@ impl Client {
         Ok(())
     }
 
-    /// An error reply is an error.
+    /// Runs INFO for one section. An error reply is returned as `Err`.
     pub fn info(&mut self, section: &str) -> io::Result<Info> {
         Info::of(self.ask(&["INFO", section])?)
     }
 }
 
-/// Empty for anything but an array.
+/// Returns the elements of an array reply, or an empty slice for any other type.
 pub fn items(reply: &Reply) -> &[Reply] {
     if let Reply::Array(items) = reply { items } else { &[] }
 }
@@ -113,7 +115,7 @@ pub fn pairs(map: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
     items(map).chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
 }
 
-/// Null if it is missing.
+/// Returns the value of `name` in a map reply, or null if it is missing.
 pub fn entry<'a>(map: &'a Reply, name: &str) -> &'a Reply {
     pairs(map).find(|(key, _)| key.text() == Some(name)).map_or(&Reply::Null, |(_, value)| value)
 }
@@ -140,7 +142,8 @@ impl Info {
     }
 }
 
-/// Where a node is and how to log in, under the option names of redis-cli. The password is never on the command line.
+/// A node's address and credentials, with the same option names as redis-cli. The password is never passed on the
+/// command line.
 #[derive(Clone)]
 pub struct Options {
     pub host: String,
@@ -148,7 +151,7 @@ pub struct Options {
     pub socket: Option<String>,
     user: String,
     password: Option<Vec<u8>>,
-    /// For connecting, and for each read and write.
+    /// The timeout for connecting, and for each read and write.
     pub timeout: Duration,
     tls: Option<tls::Connector>,
 }
@@ -161,21 +164,21 @@ impl Options {
         command.disable_help_flag(true).args([
             long("host", "HOST", "The node's host").short('h').default_value("127.0.0.1"),
             long("port", "PORT", "The node's port").short('p').default_value("6379").value_parser(value_parser!(u16)),
-            long("socket", "PATH", "Its Unix socket, in place of host and port").short('s').conflicts_with("tls"),
+            long("socket", "PATH", "The node's Unix socket, instead of host and port").short('s').conflicts_with("tls"),
             long("user", "NAME", "The user to log in as").default_value("default"),
-            long("pass-file", "FILE", "A file with the password; without it, REDISCLI_AUTH of the environment"),
+            long("pass-file", "FILE", "A file that contains the password [default: $REDISCLI_AUTH]"),
             long("timeout", "MS", "How long to wait for the node")
                 .default_value("3000")
                 .value_parser(value_parser!(u32).range(1..)),
             Arg::new("tls").long("tls").action(ArgAction::SetTrue).requires("cacert").help("Use TLS"),
-            long("cacert", "FILE", "The authority of the node's certificate").requires("tls"),
+            long("cacert", "FILE", "The CA certificate that verifies the node").requires("tls"),
             long("cert", "FILE", "A certificate for this client").requires("tls").requires("key"),
-            long("key", "FILE", "Its key").requires("cert"),
+            long("key", "FILE", "The private key for --cert").requires("cert"),
             Arg::new("help").long("help").action(ArgAction::Help).help("Print help"),
         ])
     }
 
-    /// Reads the files that the options name.
+    /// Builds the options from parsed arguments and reads the files that they name.
     pub fn of(matches: &ArgMatches) -> io::Result<Options> {
         let text = |name| matches.get_one::<String>(name);
         let password = match text("pass-file") {
@@ -208,7 +211,7 @@ impl Options {
         self.socket.clone().unwrap_or_else(|| format!("{}:{}", self.host, self.port))
     }
 
-    /// Connects and logs in. `PermissionDenied` is always the node's answer, never the system's.
+    /// Connects and logs in. `PermissionDenied` always means that the node rejected the login; it is never an OS error.
     pub fn connect(&self) -> io::Result<Client> {
         let mut client = self.connect_anonymously()?;
         if self.password.is_some() || self.user != "default" {

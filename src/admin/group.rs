@@ -1,8 +1,10 @@
-//! `basalt --join` and `basalt --hand-over`: the start and the end of a node under Sentinels, where its configuration cannot record its role.
+//! `basalt --join` and `basalt --hand-over`: start and stop a Sentinel-managed node whose configuration file cannot
+//! store its role.
 //!
 //! Invariants
-//! - nothing is decided unless a majority of the Sentinels answers; the highest configuration epoch counts
-//! - a restarted primary does not start while a replica could take over: it may have lost data, and its replicas would copy the loss
+//! - No decision is made unless a majority of the Sentinels responds. The highest configuration epoch wins.
+//! - A restarted primary does not start while a replica could take over: it may have lost data, and its replicas would
+//!   replicate the loss.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -23,12 +25,13 @@ const RETRY_PERIOD: Duration = Duration::from_millis(200);
 pub fn join_command() -> Command {
     let arguments = Arg::new("arguments").last(true).num_args(0..).value_parser(value_parser!(OsString));
     command("join")
-        .about("Starts a node in the role that the Sentinels give it.")
+        .about("Starts a node in the role that the Sentinels assign to it.")
         .arg(arguments.help("The node's command line, without replicaof"))
 }
 
 pub fn hand_over_command() -> Command {
-    command("hand-over").about("If the node is the primary, asks the Sentinels for a failover and waits for its end.")
+    command("hand-over")
+        .about("If the node is the primary, asks the Sentinels for a failover and waits until it completes.")
 }
 
 fn command(name: &'static str) -> Command {
@@ -42,7 +45,7 @@ fn command(name: &'static str) -> Command {
     let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u32));
     Command::new(name)
         .bin_name(format!("basalt --{name}"))
-        .after_help("User, password and TLS options are those for the Sentinels. -h, -p and -s do not apply.")
+        .after_help("The user, password and TLS options apply to the Sentinels. -h, -p and -s do not apply.")
         .args([
             Arg::new("group").required(true).help("The group's name"),
             option("node", "BASALT_NODE", "The node, exactly as the Sentinels name it"),
@@ -53,7 +56,7 @@ fn command(name: &'static str) -> Command {
 
 /// Replaces this process with the node.
 pub fn join(matches: &ArgMatches) -> io::Result<()> {
-    // A container's first process gets only the signals that it handles.
+    // PID 1 in a container receives only the signals for which it has a handler.
     sys::exit_on_signal(libc::SIGTERM);
     let group = Group::of(matches)?;
     let primary = group.retry(|view| {
@@ -95,7 +98,7 @@ struct Address {
 }
 
 impl Address {
-    /// `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
+    /// Parses `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
     fn parse(text: &str, default_port: u16) -> io::Result<Address> {
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().ok()),
@@ -113,13 +116,13 @@ struct Group {
     wait: Duration,
 }
 
-/// What a Sentinel knows of the group.
+/// One Sentinel's view of the group.
 struct View {
     sentinel: Client,
     epoch: u64,
     primary: Address,
     is_failing_over: bool,
-    /// A replica may be promoted and is not known to be down.
+    /// Whether some replica is eligible for promotion and not known to be down.
     has_successor: bool,
 }
 
@@ -141,7 +144,7 @@ impl Group {
         })
     }
 
-    /// Repeats a step with a fresh view until it succeeds or the time is over. Prints each new reason for waiting.
+    /// Retries `step` with a fresh view until it succeeds or the wait times out. Prints each new reason for waiting.
     fn retry(&self, step: impl Fn(View) -> io::Result<Address>) -> io::Result<Address> {
         let (start, mut reason) = (Instant::now(), String::new());
         loop {
@@ -157,7 +160,8 @@ impl Group {
         }
     }
 
-    /// The view with the highest epoch, with a failover or a successor if any Sentinel knows of one.
+    /// Returns the view with the highest epoch. `is_failing_over` and `has_successor` are set if any Sentinel reports
+    /// them.
     fn newest_view(&self) -> io::Result<View> {
         let (mut views, mut errors) = (Vec::new(), Vec::new());
         for sentinel in &self.sentinels {
@@ -180,7 +184,8 @@ impl Group {
         let mut sentinel = sentinel.connect()?;
         let state = self.ask(&mut sentinel, "MASTER")?;
         let replicas = self.ask(&mut sentinel, "REPLICAS")?;
-        // Last, so that it is no older than the epoch. Unlike MASTER, it names a promoted replica before the failover has ended.
+        // Query the address last, so that it is no older than the epoch. Unlike MASTER, this subcommand returns a
+        // promoted replica before the failover has finished.
         let address = self.ask(&mut sentinel, "GET-MASTER-ADDR-BY-NAME")?;
         let [host, port] = items(&address) else { return Err(malformed()) };
         let may_succeed =

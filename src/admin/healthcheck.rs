@@ -1,4 +1,4 @@
-//! `basalt --healthcheck`: asks a node how it is, for container engines, Kubernetes and keepalived.
+//! `basalt --healthcheck`: a health probe for container engines, Kubernetes and keepalived.
 
 use std::io::{self, Write};
 
@@ -7,14 +7,16 @@ use clap::{Arg, ArgMatches, Command};
 use super::client::{Client, Info, Options};
 use crate::resp::reply::Reply;
 
-const LEVELS: &str = "alive: it answers, if only with an error.
-ready: its data are loaded, no script keeps it busy, as a replica it is synchronised, and its cluster is up.
-primary: it is ready, and no replica.";
+const LEVELS: &str = "alive: the node responds, even if with an error.
+ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
+primary: it is ready and is not a replica.";
 
 pub fn command() -> Command {
     Command::new("healthcheck")
         .bin_name("basalt --healthcheck")
-        .about("Asks a node or a Sentinel how it is. Exits with 0 if it is well, and otherwise with 1 and the reason.")
+        .about(
+            "Checks a node or Sentinel. Exits with 0 if it is healthy; otherwise prints the reason and exits with 1.",
+        )
         .arg(Arg::new("level").value_parser(["alive", "ready", "primary"]).default_value("ready").help(LEVELS))
 }
 
@@ -30,14 +32,15 @@ pub fn run(matches: &ArgMatches) -> io::Result<()> {
     writeln!(io::stdout(), "{level}")
 }
 
-/// Makes up to two attempts, which share the timeout.
+/// Checks that the node responds. Makes up to two attempts, which share the timeout.
 fn alive(mut options: Options) -> io::Result<()> {
     options.timeout /= 2;
     match options.connect().and_then(|mut client| client.ask(&["PING"])) {
         Ok(_) => Ok(()),
-        // A changed password is no reason to have a node restarted.
+        // A changed password is no reason to restart a node.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        // CLIENT PAUSE holds up AUTH and PING, but not the error for a missing argument. That comes second because it counts in `errorstats`.
+        // CLIENT PAUSE delays AUTH and PING, but not an arity error. This probe is the fallback because it increments
+        // `errorstats`.
         Err(_) => options.connect_anonymously()?.ask(&["ECHO"]).map(drop),
     }
 }
@@ -45,7 +48,7 @@ fn alive(mut options: Options) -> io::Result<()> {
 fn ready(client: &mut Client) -> io::Result<Info> {
     let info = match client.ask(&["INFO", "persistence", "replication", "cluster"])? {
         Reply::Error(text) if text.starts_with("NOAUTH") => {
-            Err(io::Error::other("it wants a password: use --pass-file or REDISCLI_AUTH"))
+            Err(io::Error::other("it requires a password: use --pass-file or REDISCLI_AUTH"))
         }
         reply => Info::of(reply),
     }?;

@@ -1,6 +1,7 @@
-//! What operators look at a node with.
+//! Tools for operators: metrics, the web console, `basalt top`, the health check and the Sentinel helpers.
 //!
-//! All of it is a client of the node and speaks RESP to it: access control applies, and the cores do nothing for it but answer commands.
+//! Every tool is an ordinary RESP client of the node. Access control therefore applies, and the shards do no work for
+//! the tools except answering commands.
 
 pub mod client;
 mod console;
@@ -14,7 +15,7 @@ mod top;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Runs the tool that a command line names by its first word. `None`: it names none.
+/// Runs the tool named by the first argument. Returns `None` if that argument is not a tool.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let args: Vec<OsString> = args.into_iter().skip(1).collect();
     let (command, run): (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>) = match args.first()?.to_str()? {
@@ -24,7 +25,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
         "top" => (top::command(), top::run),
         _ => return None,
     };
-    // Never clap's exit code 2, which container engines reserve.
+    // Avoid clap's exit code 2, which container engines reserve.
     let has_failed = match client::Options::add_to(command).try_get_matches_from(args) {
         Ok(matches) => run(&matches).inspect_err(|error| eprintln!("{error}")).is_err(),
         Err(usage) => usage.print().is_err() || usage.use_stderr(),

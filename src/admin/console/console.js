@@ -6,7 +6,7 @@ const MIN_SPAN_MS = 30000;
 const find = (selector) => document.querySelector(selector);
 let frame = null;
 let paused = false;
-// Where the pointer is over a chart, from 0 to 1.
+// The pointer's position over a chart, from 0 to 1.
 let pointer = null;
 
 function element(tag, className, ...children) {
@@ -30,7 +30,7 @@ const scaled = (units) => (number) => {
 const count = scaled(["", " k", " M"]);
 const microseconds = scaled([" µs", " ms", " s"]);
 
-// A scale has evenly spaced ticks, and places a value between 0 and 1.
+// A scale has evenly spaced ticks, and maps a value to a position between 0 and 1.
 function linear(most) {
   const power = 10 ** Math.floor(Math.log10(Math.max(most, 10)));
   const top = power * [1, 2, 3, 4, 6, 8, 10].find((factor) => factor * power >= most);
@@ -52,7 +52,7 @@ function drawChart(id, { names, valuesOf, scaleFor, format, problem }) {
   const scale = scaleFor(Math.max(0, ...points.flatMap((point) => valuesOf(point) ?? [])));
   const x = (point) => width * (1 - (end - point.ms) / span);
   const y = (value) => height * (1 - scale.place(value));
-  // A sample without values leaves a gap; "h0" makes a lone one a dot.
+  // A sample without values leaves a gap; "h0" draws an isolated sample as a dot.
   const line = (series) => points.map((point, at) => {
     const step = at > 0 && valuesOf(points[at - 1]) ? "L" : "M";
     return valuesOf(point) ? `${step}${x(point)} ${y(valuesOf(point)[series])}h0` : "";
@@ -116,7 +116,7 @@ function draw() {
   find("#facts").textContent = frame.facts.join(" · ");
   find("main").hidden = !frame.panels.length;
   find("#figures").replaceChildren(...frame.figures.map(figure));
-  // A panel that has not changed stays, and with it a selection in it.
+  // Keep an unchanged panel in the DOM, so that a text selection in it survives.
   for (const fresh of frame.panels.map(panel)) {
     const old = document.getElementById(fresh.id);
     if (!old) find("#panels").append(fresh);
@@ -141,7 +141,7 @@ function setPaused(value) {
 }
 
 async function update() {
-  // fetch refuses an address with credentials, which the page's own may have.
+  // fetch rejects URLs with credentials, and the page's own URL may contain them.
   const address = new URL("console.json", location.origin + location.pathname);
   try {
     const response = await fetch(address, { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });

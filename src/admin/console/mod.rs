@@ -1,6 +1,7 @@
-//! The console page: three static files, and the JSON that the script asks for.
+//! The web console: three static files, and the JSON that its script polls.
 //!
-//! Each user has a sampler of their own, so nobody sees what was read with another's permissions. Viewers with the same user share it.
+//! Each ACL user has a separate sampler, so no user sees data that was read with another user's permissions. Viewers
+//! who log in as the same user share one sampler.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,10 +17,10 @@ use super::sample::frame::{Figure, Frame, Panel, Point, Row, Topic};
 pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-/// With more users, the one that has not asked for longest loses their history.
+/// The maximum number of samplers. Beyond it, the least recently active user loses their history.
 const MAX_USERS: usize = 16;
 
-/// Content type and content.
+/// Returns the content type and body of the static file at `path`.
 pub fn asset(path: &str) -> Option<(&'static str, &'static str)> {
     match path {
         "/" => Some(("text/html; charset=utf-8", include_str!("console.html"))),
@@ -33,12 +34,12 @@ type SharedSampler = Arc<Mutex<Sampler>>;
 
 #[derive(Default)]
 pub struct Console {
-    /// By user, most recently used first.
+    /// One sampler per user, most recently used first.
     samplers: Mutex<VecDeque<(Vec<u8>, SharedSampler)>>,
 }
 
 impl Console {
-    /// The body of `/console.json`. `client` must be logged in as `user`.
+    /// Returns the body of `/console.json`. `client` must be logged in as `user`.
     pub fn json(&self, user: &[u8], client: &mut Client) -> io::Result<String> {
         let sampler = self.sampler_of(user);
         let mut sampler = sampler.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,8 +1,9 @@
-//! The bounds of HTTP connections, in number and in time.
+//! Limits on the number and duration of HTTP connections.
 //!
 //! Invariants
-//! - at most [`MAX_CONNECTIONS`] slots exist
-//! - when all are taken, a new connection displaces the oldest unauthenticated one of the address that has the most. If there is none, it waits
+//! - At most [`MAX_CONNECTIONS`] slots exist.
+//! - When all slots are taken, a new connection evicts the oldest unauthenticated connection of the address with the
+//!   most such connections. If all connections are authenticated, it waits.
 
 use std::cmp::Reverse;
 use std::io::{self, Read, Write};
@@ -12,12 +13,13 @@ use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
-/// Each has a thread. Enough for several scrapers and viewers, whose requests take milliseconds.
+/// The maximum number of open connections, each with its own thread. It is enough for several scrapers and viewers,
+/// whose requests take milliseconds.
 pub const MAX_CONNECTIONS: usize = 32;
 
 #[derive(Default)]
 pub struct Connections {
-    /// Oldest first.
+    /// The open connections, oldest first.
     open: Mutex<Vec<Entry>>,
     closed: Condvar,
 }
@@ -28,21 +30,21 @@ struct Entry {
     authenticated: bool,
 }
 
-/// A connection's place among the open ones, until it is dropped.
+/// A connection's slot in the set of open connections. Dropping it frees the slot.
 pub struct Slot {
     connections: Arc<Connections>,
     pub socket: Arc<Socket>,
 }
 
 impl Connections {
-    /// Blocks until there is room.
+    /// Registers a connection, blocking until a slot is free.
     pub fn admit(self: &Arc<Self>, socket: Socket, peer: IpAddr) -> Slot {
         let mut open = self.lock();
         while open.len() >= MAX_CONNECTIONS {
             let anonymous = || open.iter().filter(|entry| !entry.authenticated);
             let from = |peer| anonymous().filter(|entry| entry.peer == peer).count();
             if let Some(displaced) = anonymous().min_by_key(|entry| Reverse(from(entry.peer))) {
-                // Fails only if the connection has ended anyway.
+                // This fails only if the connection is already closed.
                 let _ = displaced.socket.shutdown(Shutdown::Both);
             }
             open = self.closed.wait(open).unwrap_or_else(PoisonError::into_inner);
@@ -72,7 +74,7 @@ impl Drop for Slot {
     }
 }
 
-/// A blocking socket on which everything fails from a deadline on, however the peer spreads its bytes.
+/// A blocking socket on which all I/O fails after a deadline, however slowly the peer sends its bytes.
 pub struct Timed {
     socket: Arc<Socket>,
     deadline: Instant,
@@ -85,7 +87,7 @@ impl Timed {
 
     fn left(&self) -> io::Result<Duration> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        // A timeout that is rounded to zero would mean none.
+        // A timeout that rounds to zero would disable the timeout.
         if left < Duration::from_millis(1) { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
     }
 }

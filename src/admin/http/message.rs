@@ -1,4 +1,5 @@
-//! HTTP/1.1 requests and responses. A connection carries one of each, and request bodies are never read.
+//! HTTP/1.1 requests and responses. A connection carries one request and one response, and request bodies are never
+//! read.
 
 use std::borrow::Cow;
 use std::io::{self, Read, Write};
@@ -8,7 +9,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 
 use crate::acl::DEFAULT_USER;
 
-/// Request line and headers; a browser may send the cookies of other ports. More is answered with 431.
+/// The maximum size of the request line and headers; a larger request gets status 431. Browsers may include cookies
+/// that were set for other ports.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
 const MAX_HEADERS: usize = 64;
 
@@ -22,9 +24,9 @@ pub const UNAVAILABLE: &str = "503 Service Unavailable";
 
 pub struct Request {
     pub method: String,
-    /// Without the query.
+    /// The path, without the query string.
     pub path: String,
-    /// `Host` is a name that DNS resolves, and so may be one that a hostile web page has pointed at this node.
+    /// Whether `Host` is a DNS name, which a hostile web page could have pointed at this node (DNS rebinding).
     pub by_dns_name: bool,
     pub credentials: Option<Credentials>,
 }
@@ -35,7 +37,7 @@ pub struct Credentials {
 }
 
 impl Request {
-    /// The inner error is the response to a request that is not acceptable.
+    /// Reads a request. The inner error is the response to send for an invalid request.
     pub fn read(stream: &mut impl Read) -> io::Result<Result<Request, Response>> {
         let mut head = vec![0; MAX_HEAD_BYTES];
         let mut filled = 0;
@@ -56,7 +58,7 @@ impl Request {
         Ok(Err(Response::bare(TOO_LARGE)))
     }
 
-    /// The default user, unless the credentials name another.
+    /// Returns the user named in the credentials, or the default user.
     pub fn user(&self) -> &[u8] {
         match &self.credentials {
             Some(Credentials { user, .. }) if !user.is_empty() => user,
@@ -79,7 +81,7 @@ impl Request {
     }
 }
 
-/// RFC 7617.
+/// Parses HTTP Basic credentials (RFC 7617).
 fn basic(authorization: &str) -> Option<Credentials> {
     let (_, encoded) = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;
@@ -102,7 +104,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// A status with the headers that it requires, and nothing else.
+    /// Creates a response with no body and only the headers that `status` requires.
     pub fn bare(status: &'static str) -> Response {
         let headers = match status {
             UNAUTHORIZED => vec![("WWW-Authenticate", "Basic realm=\"restricted\", charset=\"UTF-8\"")],

@@ -1,10 +1,10 @@
-//! The HTTP server of `metrics-port`: `/metrics` and the console.
+//! The HTTP server on `metrics-port`, which serves `/metrics` and the console.
 //!
-//! Guarantees
-//! - it runs on threads of its own, one for each listener and each open connection
-//! - each request is a new client of the node, logged in with the request's credentials, so ACLs apply as they are at that moment
-//! - a request that the node has not accepted gets a bare status, whatever its path
-//! - connections are bounded in number (`connections.rs`), size (`message.rs`) and time
+//! Invariants
+//! - The server runs on its own threads: one per listener and one per open connection.
+//! - Each request logs in to the node as a new client with the request's credentials, so the current ACLs apply.
+//! - A request that fails to log in gets only a status code, whatever its path.
+//! - Connections are limited in number (`connections.rs`), request size (`message.rs`) and duration.
 
 mod connections;
 mod message;
@@ -28,18 +28,19 @@ use crate::shard::{InProcess, OpenNode};
 use connections::{Connections, MAX_CONNECTIONS, Slot, Timed};
 use message::{Credentials, METHOD_NOT_ALLOWED, NOT_FOUND, OK, Request, Response, UNAUTHORIZED, UNAVAILABLE};
 
-/// Descriptors of all connections: each has a socket and a socket pair.
+/// The file descriptors that all connections can use. Each connection has a socket and a socket pair.
 pub const MAX_FILES: u64 = 3 * MAX_CONNECTIONS as u64;
-/// From accepting a connection to closing it, in whatever state. Prometheus waits as long by default.
+/// The maximum lifetime of a connection, from accept to close. It equals Prometheus's default scrape timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// For all replies of the node to one request. Shorter, so that the failure can still be reported.
+/// The time limit for all of the node's replies to one request. It is shorter than `REQUEST_TIMEOUT`, so that a failure
+/// can still be reported.
 const NODE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Pause of a listener when the process is out of descriptors or threads.
+/// How long a listener sleeps when the process has run out of file descriptors or threads.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 const METRICS_PATH: &str = "/metrics";
 
-/// Serves until the process ends.
+/// Starts the listener threads, which run until the process exits.
 pub fn start(listeners: impl IntoIterator<Item = OwnedFd>, node: &Arc<InProcess>) -> io::Result<()> {
     let connections = Arc::new(Connections::default());
     let console = Arc::new(Console::default());
@@ -69,7 +70,7 @@ fn accept(
     let (socket, peer) = listener.accept()?;
     let peer = peer.as_socket().ok_or(io::ErrorKind::Unsupported)?;
     net::prepare_tcp(&socket, Duration::ZERO);
-    // The socket forgets its peer when it is reset, and a client without one counts as local.
+    // Use the address from `accept`: a reset socket has no peer address, and a client without one counts as local.
     let ends = net::Ends { peer: Some(peer), ..net::ends(&socket) };
     let exchange = Exchange { slot: connections.admit(socket, peer.ip()), ends, config: node.config(), node, console };
     let serve = move || match exchange.serve() {
@@ -121,12 +122,15 @@ impl Exchange {
         response.send(stream, &request.method)
     }
 
-    /// `None` if the node refuses the peer or its credentials.
+    /// Connects to the node with the request's credentials. Returns `None` if the node rejects the peer or the
+    /// credentials.
     fn log_in(&self, request: &Request) -> io::Result<Option<Client>> {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-        // Against DNS rebinding. Scrapers do use names, so a node that was opened on purpose serves them its metrics, which contain no data.
+        // Guard against DNS rebinding. Scrapers do use DNS names, so a node with protected mode off still serves them
+        // its metrics, which contain no user data.
         let is_public = !self.config.protected_mode && request.path == METRICS_PATH;
-        // Without a plain port, certificates or a socket's permissions may be all that guards the data.
+        // Without a plaintext port, client certificates or Unix socket permissions may be the only protection for the
+        // data.
         let has_certificate = self.config.metrics_tls && self.config.tls_auth_clients == TlsAuthClients::Yes;
         let is_bypass = self.config.port == 0 && !has_certificate && request.path != METRICS_PATH;
         let open_node = if is_bypass || (request.by_dns_name && !is_public) {
@@ -136,7 +140,7 @@ impl Exchange {
         };
         let stream = self.node.connect(self.ends.clone(), open_node)?;
         let mut client = Client::over(Timed::new(Arc::new(stream.into()), NODE_TIMEOUT));
-        // Both need no permission, and are answered while the node loads or a script is busy.
+        // AUTH and HELLO need no permission, and work while the node is loading or a script is busy.
         let reply = match &request.credentials {
             Some(Credentials { password, .. }) => client.ask(&[b"AUTH".as_slice(), request.user(), password]),
             None => client.ask(&["HELLO"]),

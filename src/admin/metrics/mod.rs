@@ -19,12 +19,12 @@ use text::{Exposition, Family, Kind, Labels};
 
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Buckets of `basalt_command_duration_seconds`: powers of two from a microsecond to a second.
+/// The number of buckets in `basalt_command_duration_seconds`: powers of two from a microsecond to a second.
 const DURATION_BUCKETS: usize = 21;
 
 type Fields<'a> = HashMap<&'a str, &'a str>;
 
-/// Fails only if the connection does.
+/// Collects all metrics. Fails only if the connection fails.
 pub fn scrape(client: &mut Client) -> io::Result<String> {
     let started = Instant::now();
     let mut scrape = Scrape { client, out: Exposition::default(), succeeded: BTreeMap::new() };
@@ -46,7 +46,7 @@ pub fn scrape(client: &mut Client) -> io::Result<String> {
     }
     let Scrape { mut out, succeeded, .. } = scrape;
     for (command, success) in succeeded {
-        let help = "Whether the node executed this command of the scrape.";
+        let help = "Whether this command succeeded during the scrape.";
         out.gauge("basalt_scrape_command_success", help, &[("cmd", command)], success.into());
     }
     out.gauge("redis_up", "Whether the node answered INFO.", &[], (!fields.is_empty()).into());
@@ -58,22 +58,22 @@ pub fn scrape(client: &mut Client) -> io::Result<String> {
 struct Scrape<'a> {
     client: &'a mut Client,
     out: Exposition,
-    /// By command, as ACL rules spell it.
+    /// Whether each command succeeded, keyed by its name in ACL rules.
     succeeded: BTreeMap<&'static str, bool>,
 }
 
 impl Scrape<'_> {
-    /// `None` if the node does not execute the command.
+    /// Runs a command and records whether it succeeded. Returns `None` if the node rejects it.
     fn ask(&mut self, command: &'static str, args: &[&str]) -> io::Result<Option<Reply>> {
         let words: Vec<&str> = command.split('|').chain(args.iter().copied()).collect();
         let reply = self.client.ask(&words)?;
-        // NOQUORUM is a result of SENTINEL CKQUORUM.
+        // NOQUORUM is a valid result of SENTINEL CKQUORUM, not a failure.
         let success = !matches!(&reply, Reply::Error(text) if !text.starts_with("NOQUORUM"));
         *self.succeeded.entry(command).or_insert(true) &= success;
         Ok(success.then_some(reply))
     }
 
-    /// Adds those of `metrics` whose field is there.
+    /// Adds each metric whose field is present in `fields`.
     fn add(&mut self, source: &str, metrics: &[Metric], fields: &Fields<'_>, labels: &Labels<'_>) {
         for Metric { field, name, kind, divisor } in metrics {
             if let Some(value) = number(fields, field) {
@@ -97,7 +97,7 @@ impl Scrape<'_> {
         if let Some((now_us, uptime_s)) = number(info, "server_time_usec").zip(number(info, "uptime_in_seconds")) {
             self.out.gauge(
                 "redis_start_time_seconds",
-                "Unix time of the start.",
+                "Unix time at which the node started.",
                 &[],
                 (now_us / 1e6).floor() - uptime_s,
             );
@@ -228,7 +228,7 @@ impl Scrape<'_> {
     }
 }
 
-/// Ends a command's histogram or summary.
+/// Adds the `_sum` and `_count` samples of a command's histogram or summary.
 fn totals(family: &mut Family, command: &str, count: Option<f64>, sum: Option<f64>) {
     for (suffix, value) in [("_sum", sum), ("_count", count)] {
         if let Some(value) = value {
@@ -241,7 +241,7 @@ fn command_stat(info: &Fields<'_>, command: &str, field: &str) -> Option<f64> {
     number(&assignments(info.get(format!("cmdstat_{command}").as_str())?).collect(), field)
 }
 
-/// A state counts as 1 if it is the good one, and else as 0.
+/// Parses a field as a number. A status field gives 1 if healthy and 0 otherwise.
 fn number(fields: &Fields<'_>, field: &str) -> Option<f64> {
     match *fields.get(field)? {
         "ok" | "up" => Some(1.0),

@@ -1,4 +1,5 @@
-//! Which field becomes which metric. The `redis_*` names, labels and units are those of redis_exporter, also where they break Prometheus's conventions.
+//! The mapping from INFO fields to Prometheus metrics. The `redis_*` names, labels and units match redis_exporter, even
+//! where they break Prometheus conventions.
 
 use super::text::Kind;
 
@@ -6,7 +7,7 @@ pub struct Metric {
     pub field: &'static str,
     pub name: &'static str,
     pub kind: Kind,
-    /// Units of the field in one unit of the metric.
+    /// The divisor that converts the field's unit to the metric's unit.
     pub divisor: f64,
 }
 
@@ -28,7 +29,7 @@ impl Metric {
     }
 }
 
-/// Labels, each with the field that has its value.
+/// Pairs of a label name and the field that supplies its value.
 pub type LabelFields = &'static [(&'static str, &'static str)];
 
 /// Lines of INFO of the form `<prefix><key>:field=value,...`.
@@ -39,7 +40,7 @@ pub struct Lines {
     pub metrics: &'static [Metric],
 }
 
-/// The label that the name of a line goes into.
+/// The label, if any, that receives the name of an INFO line.
 pub enum Key {
     None,
     WithoutPrefix(&'static str),
@@ -55,7 +56,7 @@ pub const INFO: &[Metric] = &[
     gauge("configured_hz", "redis_configured_hz"),
     gauge("io_threads_active", "redis_io_threads_active"),
     gauge("tls_server_cert_expires_in_seconds", "basalt_tls_server_cert_expires_in_seconds"),
-    // Not from CONFIG GET: a user that may run it can read the node's passwords.
+    // Read from INFO, not CONFIG GET, because permission for CONFIG GET would expose the node's passwords.
     gauge("maxclients", "redis_config_maxclients"),
     gauge("maxmemory", "redis_config_maxmemory"),
     gauge("repl_backlog_size", "redis_config_repl_backlog_size"),
@@ -221,7 +222,7 @@ pub const LINK: &[Metric] = &[
 ];
 pub const PRIMARY: LabelFields = &[("master_host", "master_host"), ("master_port", "master_port")];
 
-/// Metrics that are 1 and carry fields of INFO as labels. Each exists if its first field does.
+/// Metrics with the constant value 1 that carry INFO fields as labels. Each is emitted if its first field is present.
 pub const IDENTITIES: &[(&str, LabelFields)] = &[
     (
         "redis_instance_info",
@@ -337,7 +338,7 @@ pub const LINES: &[Lines] = &[
     },
 ];
 
-/// Fields of CLUSTER INFO that are renamed. Any other `cluster_*` is the gauge `redis_cluster_*`.
+/// CLUSTER INFO fields with special metric names. Any other `cluster_*` field becomes the gauge `redis_cluster_*`.
 pub const CLUSTER: &[Metric] = &[
     counter("cluster_stats_messages_sent", "redis_cluster_messages_sent_total"),
     counter("cluster_stats_messages_received", "redis_cluster_messages_received_total"),

@@ -23,7 +23,8 @@ pub struct Family {
 }
 
 impl Exposition {
-    /// `name` and `help` are not escaped: they never come from a client.
+    /// Returns the family called `name`, creating it if needed. `name` and `help` are not escaped, because they never
+    /// come from a client.
     pub fn family(&mut self, kind: Kind, name: &str, help: &str) -> &mut Family {
         let kind = match kind {
             Kind::Counter => "counter",
@@ -49,9 +50,10 @@ impl Exposition {
 }
 
 impl Family {
-    /// `suffix` is for the parts of a histogram or summary.
+    /// Adds a sample. `suffix` selects a part of a histogram or summary.
     ///
-    /// The format forbids a series to repeat, so its first sample stands. Replicas can announce one address, and error names can read the same in INFO.
+    /// The format forbids duplicate series, so the first sample wins. Duplicates occur when replicas announce the same
+    /// address, or when different error names look the same in INFO.
     pub fn sample(&mut self, suffix: &str, labels: &Labels<'_>, value: f64) {
         let mut text = [&self.name, suffix].concat();
         for (index, (label, content)) in labels.iter().enumerate() {

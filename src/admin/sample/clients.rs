@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use super::frame::{Panel, Row, bytes, count, printable};
 use super::{Client, Failure, Fields, MAX_ROWS, Reading, ask, bulk};
 
-/// A core describes all of its connections in one step, and the list must fit into one reply. With more than this they are only counted.
+/// Above this number, clients are counted but not listed. A shard describes all its connections without yielding, and
+/// the list must fit in one reply.
 const MAX_LISTED_CLIENTS: f64 = 1500.0;
 
 #[derive(Default)]
 pub struct Clients {
-    /// Commands so far by client id, and when they were read.
+    /// The total command count per client ID, as of `unix_seconds`.
     commands: BTreeMap<u64, f64>,
     unix_seconds: f64,
 }

@@ -1,8 +1,9 @@
-//! What a sample looks like: figures and tables as text, so that the page and the terminal agree in every word and unit.
+//! The contents of a console sample: statistics and tables, already formatted so that the web page and the terminal
+//! show the same text and units.
 
 use std::fmt::Write;
 
-/// Longer keys, names and command lines are cut.
+/// The length at which keys, names and command lines are truncated.
 const MAX_TEXT_BYTES: usize = 120;
 
 #[derive(Clone, Default)]
@@ -10,9 +11,9 @@ pub struct Frame {
     /// Role, port, version, uptime.
     pub facts: Vec<String>,
     pub figures: Vec<Figure>,
-    /// Oldest first.
+    /// The chart points, oldest first.
     pub history: Vec<Point>,
-    /// Why there are no percentiles, or nothing.
+    /// The reason why percentiles are unavailable, or empty.
     pub latency_problem: String,
     pub panels: Vec<(Topic, Panel)>,
 }
@@ -26,7 +27,7 @@ pub struct Figure {
 
 #[derive(Clone, Copy)]
 pub struct Point {
-    /// By the node's clock.
+    /// The time of the sample on the node's clock.
     pub unix_ms: u64,
     pub operations: f64,
     /// Upper bounds of p50, p99 and p99.9; `None` if no command ran.
@@ -57,11 +58,11 @@ impl Topic {
         }
     }
 
-    /// The first column is a name of any length, the others are short.
+    /// Returns the column headings. The first column holds a name of any length; the others are short.
     pub fn columns(self) -> &'static [&'static str] {
         match self {
             Topic::Cores => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
-            Topic::Replication => &["Node", "State", "Behind", "Heard"],
+            Topic::Replication => &["Node", "State", "Lag", "Last seen"],
             Topic::HotKeys => &["Key", "Core", "Share"],
             Topic::HotSlots => &["Slot", "Core", "Share"],
             Topic::Memory => &["Type", "Keys", "Est. size"],
@@ -73,7 +74,7 @@ impl Topic {
 
 #[derive(Clone, Default)]
 pub struct Panel {
-    /// What the rows mean, or why there are none.
+    /// A caption for the rows, or the reason why there are none.
     pub note: String,
     pub rows: Vec<Row>,
 }
@@ -89,7 +90,7 @@ pub struct Row {
     pub cells: Vec<String>,
     /// The length of a bar, from 0 to 1.
     pub bar: Option<f64>,
-    /// The level in a tree.
+    /// The indentation level in a tree view.
     pub depth: usize,
     pub is_alarming: bool,
 }
@@ -108,7 +109,8 @@ pub fn share(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { (part / whole).clamp(0.0, 1.0) } else { 0.0 }
 }
 
-/// Printable ASCII, with `\xNN` for other bytes: no escape sequences, no changes of direction, one column a character.
+/// Escapes every byte that is not printable ASCII as `\xNN`. The result has no terminal escape sequences or
+/// bidirectional controls, and each character is one column wide.
 pub fn printable(text: impl AsRef<[u8]>) -> String {
     let mut shown = String::new();
     for &byte in text.as_ref() {

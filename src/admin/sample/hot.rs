@@ -1,6 +1,7 @@
-//! Hot keys and their slots, from short runs of HOTKEYS.
+//! Hot keys and their slots, measured with short HOTKEYS runs.
 //!
-//! The runs are BACKGROUND ones, which give way to an operator's. While the node has an operator's run or its result, that is shown.
+//! The runs use BACKGROUND, so an operator's own run takes priority. While an operator's run or its result exists, the
+//! panels show that run.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +9,20 @@ use super::frame::{Panel, Row, age, percent, printable, share};
 use super::{Client, Failure, MAX_ROWS, Reading, Reply, ask, bulk, entry, items, number, pairs};
 use crate::slots::slot_of;
 
-/// A run of a second starts in one of so many samples: while it lasts, each command costs a little more.
+/// The number of samples between one-second HOTKEYS runs. Each command costs slightly more during a run.
 const TURN: u64 = 10;
-/// A result of another viewer's run is used if it is younger than this.
+/// The maximum age at which the result of another viewer's run is reused.
 const FRESH_SECONDS: f64 = 9.0;
-/// The sample ratio is chosen so that a run counts the keys of about so many commands.
+/// The approximate number of commands that one run should sample. It determines the sample ratio.
 const SAMPLED_COMMANDS: f64 = 5000.0;
 
 #[derive(Default)]
 pub struct Hot {
-    /// Of keys and of slots; `None` until the first result.
+    /// The key panel and the slot panel, or `None` until the first result.
     panels: Option<[Panel; 2]>,
-    /// The node has no newer result before the next turn.
+    /// Whether the panels are up to date until the next scheduled run.
     is_settled: bool,
-    /// This sampler has started a run and not read its result.
+    /// Whether this sampler has started a run and not yet read its result.
     has_started: bool,
 }
 
@@ -53,7 +54,8 @@ impl Hot {
         Ok(())
     }
 
-    /// By traffic: in a short run by time, one preempted command makes a cold key the hottest.
+    /// Starts a run that ranks keys by traffic. In a short run ranked by time, one preempted command could make a cold
+    /// key the hottest.
     fn start(&mut self, client: &mut Client, now: &Reading) -> Result<(), Failure> {
         let ratio = (now.number("instantaneous_ops_per_sec") / SAMPLED_COMMANDS).max(1.0) as u32;
         let command = format!("HOTKEYS START METRICS 1 NET COUNT 64 DURATION 1 SAMPLE {ratio} BACKGROUND");

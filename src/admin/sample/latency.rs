@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Client, Failure, ask, entry, number, pairs};
 
 const QUANTILES: [f64; 3] = [0.5, 0.99, 0.999];
-/// The sampler's own commands, which would be the whole tail on a quiet node.
+/// The sampler's own commands. They are excluded because they would dominate tail latency on a quiet node.
 const LEFT_OUT: [&str; 10] = [
     "info",
     "latency|histogram",
@@ -19,7 +19,7 @@ const LEFT_OUT: [&str; 10] = [
     "hello",
 ];
 
-/// Calls by the upper edge of their bucket in microseconds.
+/// Call counts, keyed by the bucket's upper bound in microseconds.
 type Buckets = BTreeMap<u64, f64>;
 
 #[derive(Default)]
@@ -43,7 +43,7 @@ impl Latency {
     }
 }
 
-/// `None` without new calls, and after a reset.
+/// Returns the percentiles of the calls between two readings, or `None` if there were none or the counters were reset.
 fn percentiles(before: &Buckets, now: &Buckets) -> Option<[u64; 3]> {
     if before.iter().any(|(edge, calls)| now.get(edge) < Some(calls)) {
         return None;

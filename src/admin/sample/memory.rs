@@ -1,7 +1,8 @@
-//! An estimate of the memory by type in the database with the most keys.
+//! Estimates memory use per data type in the database with the most keys.
 //!
-//! Each turn reads one page of SCAN, once for each type, and measures a few keys of each. TYPE would count as a keyspace hit, and
-//! RANDOMKEY would lock all cores. A few large keys among very many small ones are likely to be missed.
+//! Each sample scans the same SCAN page once per type and measures a few keys of each type. TYPE is avoided because it
+//! counts as a keyspace hit, and RANDOMKEY because it locks all shards. The estimate is likely to miss a few large keys
+//! among many small ones.
 
 use std::collections::VecDeque;
 
@@ -10,9 +11,9 @@ use super::{Client, Failure, Reading, Reply, ask, bulk, items};
 
 const TYPES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
 const PAGE_KEYS: &str = "200";
-/// Keys of one type that are measured in a page.
+/// The maximum number of keys measured per type and page.
 const MAX_MEASURED: usize = 6;
-/// Older pages leave the estimate.
+/// The number of recent pages that the estimate uses.
 const MAX_PAGES: usize = 24;
 
 #[derive(Clone, Copy, Default)]
@@ -25,7 +26,7 @@ struct Usage {
 pub struct Memory {
     database: u32,
     cursor: u64,
-    /// Newest first.
+    /// The usage per type of each page, newest first.
     pages: VecDeque<[Usage; TYPES.len()]>,
 }
 
@@ -70,7 +71,7 @@ impl Memory {
                 *sum = Usage { keys: sum.keys + usage.keys, bytes: sum.bytes + usage.bytes };
                 (seen, total) = (seen + usage.keys, total + usage.bytes);
             }
-            // Older pages have the same keys again.
+            // The scan has wrapped around, so older pages repeat the same keys.
             if seen >= keys {
                 break;
             }
@@ -88,7 +89,7 @@ impl Memory {
 fn measure(client: &mut Client, keys: &[Reply]) -> Result<Usage, Failure> {
     let (mut measured, mut sum) = (0.0_f64, 0.0);
     for key in keys.iter().take(MAX_MEASURED) {
-        // The key may be gone by now.
+        // The key may have been deleted since the scan.
         if let Reply::Int(size) = ask(client, &[b"MEMORY".as_slice(), b"USAGE", bulk(key)])? {
             (measured, sum) = (measured + 1.0, sum + size as f64);
         }

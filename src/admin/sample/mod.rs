@@ -1,10 +1,10 @@
-//! The sampler behind the console page and `basalt top`: asks a node with ordinary commands and makes a [`Frame`].
+//! The sampler for the web console and `basalt top`: queries a node with ordinary commands and builds a [`Frame`].
 //!
 //! Invariants
-//! - nothing runs unless somebody calls [`Sampler::sample`], and calling it more often does not ask the node more often
-//! - the work of a sample does not grow with the number of keys; clients are listed only up to a limit
-//! - a refused command empties its panel, which then gives the reason; the other panels go on
-//! - all text from the node passes [`frame::printable`]
+//! - Only [`Sampler::sample`] queries the node, and at most once per interval however often it is called.
+//! - The cost of a sample does not grow with the number of keys. Clients are listed only up to a limit.
+//! - If a command is rejected, its panel shows the reason and the other panels keep working.
+//! - All text from the node passes through [`frame::printable`].
 
 mod clients;
 pub mod frame;
@@ -21,15 +21,16 @@ use self::node::Reading;
 use super::client::{Client, Info, entry, items, pairs};
 use crate::resp::reply::Reply;
 
-/// Rows of a ranking.
+/// The maximum number of rows in a ranking.
 const MAX_ROWS: usize = 8;
-/// Samples in the charts.
+/// The maximum number of samples in the charts.
 const MAX_POINTS: usize = 120;
-/// Every core takes part in a sample, so the interval is a second for each so many cores.
+/// Every shard takes part in a sample, so the sampling interval is one second per this many shards.
 const CORES_PER_SECOND: usize = 4;
-/// After a pause of so many intervals the sampler starts afresh: an average over the pause would pass for the present.
+/// The number of missed intervals after which the sampler resets. Otherwise the average over the pause would be shown
+/// as current.
 const MAX_MISSED_SAMPLES: u32 = 15;
-/// Clients and memory are asked for in one of so many samples.
+/// The number of samples between refreshes of the client and memory panels.
 const SLOW_TURN: u64 = 5;
 
 #[derive(Default)]
@@ -47,13 +48,14 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// How long to wait between two samples.
+    /// Returns the time to wait between samples.
     pub fn interval(&self) -> Duration {
-        let cores = self.before.as_ref().map_or(0, |reading| reading.cores().count());
-        Duration::from_secs(cores.div_ceil(CORES_PER_SECOND).max(1) as u64)
+        let shards = self.before.as_ref().map_or(0, |reading| reading.cores().count());
+        Duration::from_secs(shards.div_ceil(CORES_PER_SECOND).max(1) as u64)
     }
 
-    /// Rates need two samples. After an error the connection is unusable; the sampler can go on with a new one.
+    /// Returns the current frame, querying the node if the interval has passed. Rates appear from the second sample.
+    /// After an error the connection is unusable, but the sampler can continue with a new one.
     pub fn sample(&mut self, client: &mut Client) -> io::Result<&Frame> {
         match self.taken.map(|taken| taken.elapsed()) {
             Some(age) if age < self.interval() => return Ok(&self.frame),
@@ -76,7 +78,7 @@ impl Sampler {
         if self.before.as_ref().is_some_and(|before| before.text("run_id") != now.text("run_id")) {
             *self = Sampler::default();
         }
-        // Counted first, so that a reply that breaks the connection does not break the next sample too.
+        // Count the sample first, so that a reply that breaks the connection does not break the next sample too.
         let turn = self.samples;
         self.samples += 1;
         if turn == 1 || turn.is_multiple_of(SLOW_TURN) {
@@ -126,7 +128,7 @@ fn slow_commands(client: &mut Client, now: &Reading) -> Result<Panel, Failure> {
 }
 
 enum Failure {
-    /// An error reply, printable.
+    /// An error reply, escaped for printing.
     Refused(String),
     Lost(io::Error),
 }
@@ -138,7 +140,8 @@ fn ask<A: AsRef<[u8]>>(client: &mut Client, words: &[A]) -> Result<Reply, Failur
     }
 }
 
-/// Separates what ends a sample from what a panel shows.
+/// Splits a failure into a connection error (outer), which aborts the sample, and an error reply (inner), which a panel
+/// shows.
 fn refusal<T>(result: Result<T, Failure>) -> io::Result<Result<T, String>> {
     match result {
         Ok(value) => Ok(Ok(value)),
@@ -161,7 +164,7 @@ fn number(reply: &Reply) -> f64 {
     if let Reply::Int(number) = reply { *number as f64 } else { 0.0 }
 }
 
-/// A line of `name=value` pairs, and what separates them.
+/// A line of `name=value` pairs, and the separator between pairs.
 #[derive(Clone, Copy)]
 struct Fields<'a>(&'a str, char);
 

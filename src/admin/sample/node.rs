@@ -1,13 +1,13 @@
-//! What INFO tells: the main figures, the cores and replication.
+//! The parts of a console frame that come from INFO: headline statistics, shards and replication.
 
 use std::collections::BTreeMap;
 
 use super::frame::{Figure, Panel, Row, age, bytes, count, microseconds, percent, printable, share};
 use super::{Fields, Info};
 
-/// A core that uses more of its time is marked.
+/// The CPU utilization above which a shard is highlighted.
 const BUSY_SHARE: f64 = 0.9;
-/// Replicas acknowledge every second. One that has been silent for longer than this is marked.
+/// The lag above which a replica is highlighted. Replicas normally acknowledge every second.
 const SILENT_SECONDS: f64 = 3.0;
 const UNKNOWN: &str = "–";
 
@@ -37,24 +37,24 @@ impl Reading {
 
     pub fn core_of(&self, slot: u16) -> String {
         let owner = |run: &str| {
-            let (slots, core) = run.split_once('=')?;
-            (slot <= slots.rsplit('-').next()?.parse().ok()?).then(|| core.to_owned())
+            let (slots, shard) = run.split_once('=')?;
+            (slot <= slots.rsplit('-').next()?.parse().ok()?).then(|| shard.to_owned())
         };
-        shown(self.text("slot_map").split(',').find_map(owner), |core| core)
+        shown(self.text("slot_map").split(',').find_map(owner), |shard| shard)
     }
 
-    /// Index and number of keys.
+    /// Iterates over the databases, giving the index and key count of each.
     pub fn databases(&self) -> impl Iterator<Item = (u32, f64)> {
         let index = |name: &str| name.strip_prefix("db")?.parse().ok();
         self.0.iter().filter_map(move |(name, line)| Some((index(name)?, Fields(line, ',').number("keys"))))
     }
 
-    /// The growth of a counter in a second.
+    /// Returns the increase of a counter per second.
     pub fn rate(&self, before: Option<&Reading>, name: &str) -> Option<f64> {
         self.per_second(before?, self.number(name) - before?.number(name))
     }
 
-    /// `None` if the counter was reset or the clock set back.
+    /// Converts `growth` to a rate. Returns `None` if the counter was reset or the clock went backwards.
     fn per_second(&self, before: &Reading, growth: f64) -> Option<f64> {
         let seconds = self.unix_seconds() - before.unix_seconds();
         (seconds > 0.0 && growth >= 0.0).then(|| growth / seconds)
@@ -132,17 +132,17 @@ pub fn figures(now: &Reading, before: Option<&Reading>, latency_us: Option<[u64;
 }
 
 pub fn cores(now: &Reading, before: Option<&Reading>) -> Panel {
-    let row = |(index, core): (usize, Fields<'_>)| {
-        let rate = |name| now.per_second(before?, core.number(name) - before?.line("shard", index)?.number(name));
+    let row = |(index, shard): (usize, Fields<'_>)| {
+        let rate = |name| now.per_second(before?, shard.number(name) - before?.line("shard", index)?.number(name));
         let load = rate("cpu_usec").map(|used| share(used, 1e6));
-        let (clients, keys) = (count(core.number("connections")), count(core.number("keys")));
+        let (clients, keys) = (count(shard.number("connections")), count(shard.number("keys")));
         let cells = [index.to_string(), clients, keys, shown(rate("commands"), count), shown(load, percent)];
         Row { bar: load.or(Some(0.0)), is_alarming: load > Some(BUSY_SHARE), ..Row::new(cells) }
     };
     Panel { note: "one thread each".into(), rows: now.cores().enumerate().map(row).collect() }
 }
 
-/// The node with its primary above and its replicas below. No other host is asked.
+/// Builds the replication panel: this node, its primary above and its replicas below. No other node is queried.
 pub fn replication(now: &Reading) -> Panel {
     let mut rows = Vec::new();
     let mut unapplied = String::new();
@@ -153,8 +153,8 @@ pub fn replication(now: &Reading) -> Panel {
             _ if is_up => "link up",
             _ => "link down",
         };
-        let heard = shown(is_up.then(|| now.number("master_last_io_seconds_ago")), age);
-        let cells = [address(now.text("master_host"), now.text("master_port")), state.into(), String::new(), heard];
+        let last_io = shown(is_up.then(|| now.number("master_last_io_seconds_ago")), age);
+        let cells = [address(now.text("master_host"), now.text("master_port")), state.into(), String::new(), last_io];
         rows.push(Row { is_alarming: !is_up, ..Row::new(cells) });
         unapplied = shown(is_up.then(|| now.number("slave_read_repl_offset") - now.number("slave_repl_offset")), bytes);
     }
@@ -162,10 +162,10 @@ pub fn replication(now: &Reading) -> Panel {
     rows.push(Row { depth, ..Row::new(["this node".into(), printable(now.role()), unapplied, String::new()]) });
     rows.extend(now.numbered("slave").map(|replica| {
         let (is_online, silent) = (replica.text("state") == "online", replica.number("lag"));
-        let behind = is_online.then(|| (now.number("master_repl_offset") - replica.number("offset")).max(0.0));
+        let lag_bytes = is_online.then(|| (now.number("master_repl_offset") - replica.number("offset")).max(0.0));
         let state = if is_online { "online" } else { "syncing" };
         let cells =
-            [address(replica.text("ip"), replica.text("port")), state.into(), shown(behind, bytes), age(silent)];
+            [address(replica.text("ip"), replica.text("port")), state.into(), shown(lag_bytes, bytes), age(silent)];
         Row { depth: depth + 1, is_alarming: !is_online || silent > SILENT_SECONDS, ..Row::new(cells) }
     }));
     Panel { note: if rows.len() == 1 { "no replicas" } else { "as this node sees it" }.into(), rows }

@@ -1,6 +1,7 @@
 //! `basalt top`: the console in a terminal.
 //!
-//! The node is asked on a thread of its own, so keys and a new window size take effect also while it does not answer.
+//! A separate thread queries the node, so key presses and window resizes take effect even while the node is
+//! unresponsive.
 
 mod screen;
 
@@ -17,14 +18,14 @@ use super::sample::Sampler;
 use super::sample::frame::{Frame, printable};
 use crate::base::sys::{self, RawTerminal, SignalFd};
 
-/// Columns and lines where the output does not tell.
+/// The width and height to use if the terminal size is unknown.
 const DEFAULT_SIZE: (usize, usize) = (120, 40);
-/// How often signals and the window size are looked at.
+/// The polling interval for signals and the window size.
 const TICK: Duration = Duration::from_millis(100);
-/// The alternate screen, without cursor and line wrap; and back.
+/// Escape sequences to enter and leave the alternate screen, which has the cursor and line wrapping turned off.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[0m\x1b[?7h\x1b[?25h\x1b[?1049l";
-/// With Ctrl-C and Ctrl-D.
+/// The keys that quit: q, Q, Ctrl-C and Ctrl-D.
 const QUIT_KEYS: &[u8] = b"qQ\x03\x04";
 
 enum Event {
@@ -36,12 +37,12 @@ enum Event {
 pub fn command() -> Command {
     Command::new("top")
         .bin_name("basalt top")
-        .about("Shows a node's cores, hot keys, clients, replication, memory and latency. The key q ends it.")
+        .about("Shows a node's shards, hot keys, clients, replication, memory and latency. Press q to quit.")
         .arg(
             Arg::new("once")
                 .long("once")
                 .action(ArgAction::SetTrue)
-                .help("Print one plain frame, as without a terminal"),
+                .help("Print one plain-text frame and exit (the default without a terminal)"),
         )
 }
 
@@ -51,7 +52,7 @@ pub fn run(matches: &ArgMatches) -> io::Result<()> {
     if is_interactive { watch(options) } else { print_once(&options) }
 }
 
-/// Fails if the node refuses INFO, without which there is nothing to show.
+/// Connects and takes the first sample. Fails if the node rejects INFO, because there would be nothing to show.
 fn first_sample(options: &Options) -> io::Result<(Client, Sampler)> {
     let (mut client, mut sampler) = (options.connect()?, Sampler::default());
     let frame = sampler.sample(&mut client)?;

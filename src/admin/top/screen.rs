@@ -3,13 +3,13 @@
 use crate::admin::sample::frame::{Figure, Frame, Panel, Row, Topic, count, microseconds, share};
 
 const GAP: usize = 3;
-/// Panels stand side by side where each gets this width.
+/// The minimum width per panel for a side-by-side layout.
 const MIN_PANEL_WIDTH: usize = 38;
-/// Further columns are left out before a name gets shorter than this.
+/// The minimum width of the name column. Other columns are dropped to preserve it.
 const MIN_NAME_WIDTH: usize = 18;
 const BAR_WIDTH: usize = 16;
 const CHART_LABEL_WIDTH: usize = 18;
-/// Names, and the index of a latency percentile.
+/// The label of each chart, and the index of its latency percentile.
 const CHARTS: [(&str, Option<usize>); 4] = [("Ops/s", None), ("p99", Some(1)), ("p50", Some(0)), ("p99.9", Some(2))];
 const COMPACT_BELOW_LINES: usize = 36;
 const LEVELS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
@@ -37,7 +37,7 @@ impl Line {
         self
     }
 
-    /// Cut or padded to exactly this width.
+    /// Truncates or pads the line to exactly `width` columns.
     fn fitted(mut self, mut width: usize) -> Line {
         for (_, text) in &mut self.0 {
             *text = cut(text, width);
@@ -55,18 +55,19 @@ impl Line {
     }
 }
 
-/// How much room the tables get.
+/// The space available to the tables.
 #[derive(Clone, Copy)]
 struct Layout {
-    /// Rows of cores and of nodes.
+    /// The maximum number of rows in the shard and replication tables.
     nodes: usize,
-    /// Rows of the other tables.
+    /// The maximum number of rows in the other tables.
     ranks: usize,
-    /// No blank lines, and titles in the line of the column heads.
+    /// Whether to omit blank lines and put each title on the same line as its column headings.
     is_compact: bool,
 }
 
-/// At most `height` lines of `width` columns. Where they do not fit, first the rankings get shorter, then the other tables.
+/// Renders a frame as at most `height` lines of `width` columns. If it does not fit, the rankings shrink first, then
+/// the other tables.
 pub fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
     let is_compact = height < COMPACT_BELOW_LINES;
     let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.facts.join(" · ")), status];
