@@ -1,9 +1,9 @@
-//! How the node describes itself to cluster clients: each core a master with its own port and slots.
+//! The emulated cluster topology for `core-endpoints`: each shard appears as a primary with its own port and slots.
 //!
-//! Guarantee: the described nodes own all slots between them, each slot once, so a client can route every key. The view is made
-//! for one client: the host is how *it* reaches this node, and "myself" is the core it talks to.
+//! The nodes together own every slot exactly once, so a client can route every key. A view is built for one client: the
+//! host is the address at which that client reaches this node, and "myself" is the shard that it is connected to.
 //!
-//! Reply shapes are those of Redis 7.2's CLUSTER SLOTS, SHARDS, NODES, INFO and MYID.
+//! Reply formats match CLUSTER SLOTS, SHARDS, NODES, INFO and MYID of Redis 7.2.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -12,13 +12,13 @@ use crate::config::BUS_PORT_OFFSET;
 use crate::resp::Writer;
 use crate::slots::SLOTS;
 
-/// One described node.
+/// One shard, presented as a cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoreNode {
     /// 40 hex digits.
     pub id: String,
     pub port: u16,
-    /// A core may have none.
+    /// The shard's slots. The range may be empty.
     pub slots: Range<u16>,
 }
 
@@ -32,15 +32,15 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// `core-endpoints yes`: `nodes` by core number, `myself` the core that answers. An empty `host` tells the client to stay with the
-    /// address it knows.
+    /// Builds the view for `core-endpoints yes`. `nodes` is indexed by shard, and `myself` is the shard that replies.
+    /// An empty `host` makes the client keep using the address that it already has.
     pub fn of_cores(host: String, nodes: Vec<CoreNode>, myself: usize, replication_offset: u64) -> ClusterView {
         debug_assert!(myself < nodes.len());
         debug_assert!(covers_all_slots(&nodes));
         ClusterView { host, nodes, myself, replication_offset }
     }
 
-    /// CLUSTER SLOTS.
+    /// Writes the reply to CLUSTER SLOTS.
     pub fn write_slots(&self, out: &mut Writer<'_>) {
         let with_slots = || self.nodes.iter().filter(|node| !node.slots.is_empty());
         out.array(with_slots().count());
@@ -51,12 +51,12 @@ impl ClusterView {
             out.bulk_str(&self.host);
             out.int(i64::from(node.port));
             out.bulk_str(&node.id);
-            // Further addresses of the node: none.
+            // The node has no additional addresses.
             out.map(0);
         }
     }
 
-    /// CLUSTER SHARDS.
+    /// Writes the reply to CLUSTER SHARDS.
     pub fn write_shards(&self, out: &mut Writer<'_>) {
         out.array(self.nodes.len());
         for node in &self.nodes {
@@ -88,7 +88,7 @@ impl ClusterView {
         out.bulk_str("online");
     }
 
-    /// CLUSTER NODES.
+    /// Writes the reply to CLUSTER NODES.
     pub fn write_nodes(&self, out: &mut Writer<'_>) {
         out.verbatim(&self.nodes_text());
     }
@@ -97,7 +97,7 @@ impl ClusterView {
         let mut text = String::new();
         for (index, node) in self.nodes.iter().enumerate() {
             let myself = if index == self.myself { "myself," } else { "" };
-            // There is no bus; a port that would be out of range is shown as none.
+            // There is no real bus. A bus port that would overflow is shown as 0.
             let bus_port = node.port.checked_add(BUS_PORT_OFFSET).unwrap_or(0);
             // Writing to a `String` cannot fail.
             let _ = write!(
@@ -118,7 +118,7 @@ impl ClusterView {
         text
     }
 
-    /// CLUSTER INFO.
+    /// Writes the reply to CLUSTER INFO.
     pub fn write_info(&self, out: &mut Writer<'_>) {
         out.verbatim(&self.info_text());
     }
@@ -134,13 +134,13 @@ impl ClusterView {
         )
     }
 
-    /// CLUSTER MYID.
+    /// Writes the reply to CLUSTER MYID.
     pub fn write_my_id(&self, out: &mut Writer<'_>) {
         out.bulk_str(&self.nodes[self.myself].id);
     }
 }
 
-/// The first and the last slot, if there are any.
+/// Writes the first and last slot, unless the range is empty.
 fn write_ends(out: &mut Writer<'_>, slots: &Range<u16>) {
     if !slots.is_empty() {
         out.int(slots.start.into());
@@ -148,7 +148,7 @@ fn write_ends(out: &mut Writer<'_>, slots: &Range<u16>) {
     }
 }
 
-/// Configuration epochs of masters differ in a settled cluster.
+/// Returns a distinct configuration epoch per node, as primaries have in a stable cluster.
 fn epoch_of(index: usize) -> usize {
     index + 1
 }
@@ -187,7 +187,8 @@ mod tests {
         ClusterView::of_cores("10.0.0.1".into(), nodes, 1, 77)
     }
 
-    /// Replies of redis-server 7.0.15 in cluster mode, but for the slots (it was given half of them).
+    /// The expected replies come from redis-server 7.0.15 in cluster mode, with the slot range changed (it owned half
+    /// of the slots).
     #[test]
     fn one_node_reads_as_a_redis_of_its_own() {
         let slots =

@@ -1,10 +1,10 @@
-//! The command logs of one core, and the replies of COMMANDLOG over the logs of all cores. SLOWLOG shows the log of [`Kind::Slow`].
-//! `shard/metrics.rs` enters commands.
+//! COMMANDLOG and SLOWLOG: each shard's command logs, and the replies built by merging them. SLOWLOG shows the log of
+//! [`Kind::Slow`]. `shard/metrics.rs` adds the entries.
 //!
 //! Invariants
-//! - entries are in the order they were logged; their IDs ascend
-//! - IDs come from one counter of the whole node for each kind, so they are unique across cores and newest first is highest ID first
-//! - an entry holds at most 32 arguments of 128 bytes and a remark each, however large the command was
+//! - Entries are stored in logging order, with ascending IDs.
+//! - Each kind has one node-wide ID counter, so IDs are unique across shards and the newest entry has the highest ID.
+//! - An entry holds at most 32 arguments, each truncated to 128 bytes plus a truncation note.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::commands::secrets::Shown;
 use crate::resp::Writer;
 use crate::types::numbers::parse_i64;
 
-/// Arguments kept of a command.
+/// The maximum number of arguments stored per entry.
 pub const MAX_ENTRY_ARGS: usize = 32;
-/// Bytes kept of an argument, and of the client's name.
+/// The length at which arguments and the client name are truncated.
 pub const MAX_ARG_BYTES: usize = 128;
-/// Entries that SLOWLOG GET answers with when not asked for a number.
+/// The number of entries that SLOWLOG GET returns by default.
 const DEFAULT_GET: usize = 10;
 
-/// What a log measures of commands.
+/// The quantity that a command log measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Microseconds of execution.
@@ -51,21 +51,21 @@ impl Kind {
 pub struct Entry {
     pub id: u64,
     pub unix_time_seconds: u64,
-    /// In the unit of its [`Kind`].
+    /// The measured value, in the unit of the log's [`Kind`].
     pub value: u64,
     pub args: Vec<Vec<u8>>,
     pub client_addr: String,
     pub client_name: Vec<u8>,
 }
 
-/// Who sent a command, as the log shows it.
+/// The client that sent a command, as shown in the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender<'a> {
     pub addr: &'a str,
     pub name: &'a [u8],
 }
 
-/// The commands of one core that have reached a threshold.
+/// One shard's log of the commands that reached a threshold.
 #[derive(Debug)]
 pub struct CommandLog {
     entries: VecDeque<Entry>,
@@ -75,7 +75,7 @@ pub struct CommandLog {
 }
 
 impl CommandLog {
-    /// `ids` is the node's counter, the same for all cores; `threshold` is negative for never, 0 for always.
+    /// Creates a log. `ids` is the node-wide ID counter. A negative `threshold` logs nothing, and 0 logs everything.
     pub fn new(ids: Arc<AtomicU64>, threshold: i64, max_len: usize) -> CommandLog {
         CommandLog { entries: VecDeque::new(), max_len, threshold, ids }
     }
@@ -93,7 +93,7 @@ impl CommandLog {
         self.trim();
     }
 
-    /// Whether a command with this duration or size belongs in the log.
+    /// Returns whether a command with this duration or size belongs in the log.
     #[inline]
     pub fn takes(&self, value: u64) -> bool {
         self.threshold >= 0 && value >= self.threshold as u64
@@ -101,7 +101,7 @@ impl CommandLog {
 
     /// Logs a command.
     pub fn push(&mut self, unix_time_seconds: u64, value: u64, args: &Shown<'_>, sender: Sender<'_>) {
-        // Relaxed: the IDs need to be unique, they order nothing else.
+        // Relaxed is enough: the IDs must be unique, but do not synchronize other memory.
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         self.entries.push_back(Entry {
             id,
@@ -124,7 +124,7 @@ impl CommandLog {
         self.entries.clear();
     }
 
-    /// A copy of the log, oldest first, for whoever merges the cores' logs.
+    /// Returns a copy of the entries, oldest first, for merging with other shards' logs.
     pub fn entries(&self) -> Vec<Entry> {
         self.entries.iter().cloned().collect()
     }
@@ -139,7 +139,7 @@ fn trimmed(args: &Shown<'_>) -> Vec<Vec<u8>> {
     shown
 }
 
-/// At most `max_bytes` of an argument, and a remark on the rest.
+/// Truncates an argument to `max_bytes` and appends a note with the number of omitted bytes.
 pub(super) fn shortened(arg: &[u8], max_bytes: usize) -> Vec<u8> {
     if arg.len() <= max_bytes {
         return arg.to_vec();
@@ -147,7 +147,7 @@ pub(super) fn shortened(arg: &[u8], max_bytes: usize) -> Vec<u8> {
     [&arg[..max_bytes], format!("... ({} more bytes)", arg.len() - max_bytes).as_bytes()].concat()
 }
 
-/// The node's log from the cores' logs: newest first, at most `max_len` entries.
+/// Merges the shards' logs into at most `max_len` entries, newest first.
 pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, max_len: usize) -> Vec<Entry> {
     let mut merged: Vec<Entry> = logs.into_iter().flatten().collect();
     merged.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.id));
@@ -155,7 +155,7 @@ pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, max_len: usize) -> Vec<
     merged
 }
 
-/// How many entries GET asks for; `count` is its optional argument.
+/// Parses the optional count argument of GET.
 pub fn parse_get(count: Option<&[u8]>) -> Result<usize, Error> {
     let Some(count) = count else { return Ok(DEFAULT_GET) };
     match parse_i64(count) {
@@ -165,7 +165,7 @@ pub fn parse_get(count: Option<&[u8]>) -> Result<usize, Error> {
     }
 }
 
-/// The reply to GET, over a merged log.
+/// Writes the reply to GET from a merged log.
 pub fn write_get(out: &mut Writer<'_>, merged: &[Entry], count: usize) {
     let shown = &merged[..count.min(merged.len())];
     out.array(shown.len());
@@ -183,7 +183,7 @@ pub fn write_get(out: &mut Writer<'_>, merged: &[Entry], count: usize) {
     }
 }
 
-/// The reply to LEN, over a merged log.
+/// Writes the reply to LEN from a merged log.
 pub fn write_len(out: &mut Writer<'_>, merged: &[Entry]) {
     out.int(merged.len() as i64);
 }
@@ -212,7 +212,8 @@ mod tests {
 
     #[test]
     fn arguments_are_trimmed_as_redis_trims_them() {
-        // What redis-server 7.0.15 kept of an MSET with 41 arguments, number i of them 8 * i bytes long where i is even.
+        // Expected values from redis-server 7.0.15 for an MSET with 41 arguments, where each even argument i has 8 * i
+        // bytes.
         let words: Vec<String> =
             (0..40).map(|i| if i % 2 == 1 { format!("k{i}") } else { "v".repeat(8 * i) }).collect();
         let command: OwnedArgs = std::iter::once("mset").chain(words.iter().map(String::as_str)).collect();

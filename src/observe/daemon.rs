@@ -1,10 +1,10 @@
-//! Running as a service: signals, daemonizing, the pid file, and notifying the service manager.
+//! Running as a service: signals, daemonizing, the PID file, and notifying the service manager.
 //!
 //! Invariants
-//! - `daemonize` runs while the process has one thread: a fork would lose the others
-//! - a pid file is removed only while it names this process
+//! - `daemonize` runs while the process is single-threaded, because a fork would lose other threads.
+//! - A PID file is removed only if it still contains this process's ID.
 //!
-//! Knows nothing of what the process serves.
+//! Knows nothing about what the process serves.
 
 use std::env;
 use std::ffi::{OsStr, c_int};
@@ -23,10 +23,10 @@ use std::time::Duration;
 use crate::base::sys::{self, Forked, SignalFd};
 use crate::config::Supervised;
 
-/// What could not be done, with the cure.
+/// A failed service operation. The message suggests a fix where there is one.
 #[derive(Debug)]
 pub enum DaemonError {
-    /// `daemonize` came too late.
+    /// `daemonize` was called after other threads had started.
     Threads(usize),
     Fork(io::Error),
     Session(io::Error),
@@ -49,13 +49,13 @@ impl fmt::Display for DaemonError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             DaemonError::Threads(count) => {
-                write!(f, "Can't daemonize: the process already has {count} threads, of which a fork would keep one.")
+                write!(f, "Can't daemonize: the process already has {count} threads, and a fork would keep only one.")
             }
             DaemonError::Fork(error) => write!(
                 f,
                 "Can't daemonize: fork failed: {error}. Raise the limit of processes (ulimit -u, TasksMax), or write 'daemonize no'."
             ),
-            DaemonError::Session(error) => write!(f, "Can't daemonize: no session of its own: {error}."),
+            DaemonError::Session(error) => write!(f, "Can't daemonize: setsid failed: {error}."),
             DaemonError::NullDevice(error) => write!(f, "Can't daemonize: /dev/null cannot be used: {error}."),
             DaemonError::WritePidFile { path, error } => write!(
                 f,
@@ -76,25 +76,31 @@ impl std::error::Error for DaemonError {}
 
 const IGNORED: [c_int; 3] = [libc::SIGHUP, libc::SIGALRM, libc::SIGXFSZ];
 
-/// Keeps signals from ending the process that do not end Redis: SIGHUP, which service managers send to reload a configuration, and SIGALRM,
-/// by which Redis prints where it is; and SIGXFSZ, for a file at its size limit is a failed write like any other. SIGPIPE is ignored by
-/// Rust's start-up code.
+/// Ignores signals that must not terminate the process.
+///
+/// Redis survives SIGHUP, which service managers send to reload the configuration, and SIGALRM, on which it prints a
+/// stack trace. SIGXFSZ is ignored so that reaching the file size limit is an ordinary write error. Rust's runtime
+/// already ignores SIGPIPE.
 pub fn ignore_signals() {
     for signal in IGNORED {
         sys::ignore_signal(signal);
     }
 }
 
-/// Lets a child process get the signals that this one blocks or ignores. It would inherit that, and SIGTERM would not end it.
+/// Restores default signal handling in a child process. The child would otherwise inherit the blocked and ignored
+/// signals, and SIGTERM would not stop it.
 pub fn with_default_signals(command: &mut Command) -> &mut Command {
     sys::reset_signals_in_child(command, &IGNORED)
 }
 
-/// The allocator's word on huge pages, which it reads before `main`.
+/// The environment variable that controls the allocator's use of huge pages. It is read before `main`.
 const HUGE_PAGES: &str = "MIMALLOC_ALLOW_THP";
 
-/// For a process that needs little memory: lets it begin anew, once, with an allocator that takes no huge pages. They would be most of what it has. Returns if that
-/// has been done, if the operator has decided it otherwise, or if it cannot be done; then the process is as good, but larger.
+/// Re-executes the process once with the allocator's huge pages disabled, because they would dominate the memory of a
+/// small process.
+///
+/// Returns if the variable is already set, by an earlier call or by the operator, or if the exec fails. In that case
+/// the process still works but may use more memory.
 pub fn begin_with_small_pages() {
     let mut args = env::args_os();
     if let (None, Some(name), Ok(program)) = (env::var_os(HUGE_PAGES), args.next(), env::current_exe()) {
@@ -102,7 +108,7 @@ pub fn begin_with_small_pages() {
     }
 }
 
-/// The signals that end the process in order, taken from a descriptor so that they interrupt nobody.
+/// The signals that request a clean shutdown. They are read from a signalfd, so they interrupt no thread.
 pub struct Signals(SignalFd);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,12 +127,12 @@ impl Signal {
 }
 
 impl Signals {
-    /// Blocks them in this thread and all that it starts.
+    /// Blocks the signals in this thread and in all threads that it starts later, and opens the signalfd.
     pub fn take() -> io::Result<Signals> {
         SignalFd::new(&[libc::SIGTERM, libc::SIGINT]).map(Signals)
     }
 
-    /// To be watched: readable when there is a [`Signals::next`].
+    /// Returns the descriptor to poll. It is readable when [`Signals::next`] has a signal.
     pub fn fd(&self) -> RawFd {
         self.0.fd()
     }
@@ -136,35 +142,36 @@ impl Signals {
     }
 }
 
-/// What a background process tells the one that started it when it serves.
+/// The message that the daemon sends to its parent once it is serving.
 const READY: &[u8] = b"ready";
 
-/// The process that was started and has gone into the background with [`daemonize`]. It waits to hear how the start went, and ends as that did:
-/// a service manager (systemd's `Type=forking`) and scripts take its end for the moment from which the node serves.
+/// A pipe to the parent process left by [`daemonize`]. The parent waits for the start-up result and exits with a
+/// matching code. Service managers (systemd's `Type=forking`) and scripts treat its exit as the moment when the node is
+/// ready.
 #[derive(Debug)]
 pub struct Launcher(PipeWriter);
 
 impl Launcher {
-    /// The node serves, and its pid file is there.
+    /// Reports that the node is serving and its PID file exists.
     pub fn ready(self) {
         self.tell(READY);
     }
 
-    /// The node ends; the launcher says why.
+    /// Reports that start-up failed. The parent prints `message`.
     pub fn failed(self, message: &str) {
         self.tell(message.as_bytes());
     }
 
     fn tell(mut self, message: &[u8]) {
-        // Should the launcher have been killed, nobody waits.
+        // The write fails only if the parent was killed, and then nothing is waiting for it.
         let _ = self.0.write_all(message);
     }
 }
 
-/// Goes into the background: returns in a child with a session of its own and /dev/null as its standard streams. The
-/// parent ends when the child has told the [`Launcher`] how its start went, or is gone.
+/// Forks into the background. Returns in the child, which has a new session and /dev/null as its standard streams. The
+/// parent exits when the child reports its start-up result through the [`Launcher`], or dies.
 ///
-/// To be called before anything starts a thread, and before the log writes to standard output.
+/// Call this before any thread is started and before the log writes to standard output.
 pub fn daemonize() -> Result<Launcher, DaemonError> {
     let threads = fs::read_dir("/proc/self/task").map_or(1, Iterator::count);
     if threads > 1 {
@@ -174,16 +181,16 @@ pub fn daemonize() -> Result<Launcher, DaemonError> {
 }
 
 fn detach() -> Result<Launcher, DaemonError> {
-    // Opened first: what can fail should fail while someone still reads the message.
+    // Open this before forking, while an error message can still reach the terminal.
     let null = fs::File::options().read(true).write(true).open("/dev/null").map_err(DaemonError::NullDevice)?;
     let (report, launcher) = io::pipe().map_err(DaemonError::Fork)?;
-    // SAFETY: `daemonize` has seen that this is the only thread, so the child is a whole copy: no lock is held by a thread
-    // that it lacks.
+    // SAFETY: `daemonize` checked that this is the only thread, so no lock is held by a thread that is missing in the
+    // child.
     match unsafe { sys::fork() }.map_err(DaemonError::Fork)? {
         Forked::Child => drop(report),
         Forked::Parent => {
             drop(launcher);
-            // The exit handlers are the child's to run now.
+            // Skip the exit handlers, which belong to the child.
             sys::exit_immediately(relay(report))
         }
     }
@@ -203,19 +210,20 @@ fn take_session(null: &fs::File) -> Result<(), DaemonError> {
     sys::redirect_standard_streams(null).map_err(DaemonError::NullDevice)
 }
 
-/// Waits for the child's report and passes it on; the exit code.
+/// Waits for the child's start-up result, prints any error, and returns the exit code.
 fn relay(mut report: PipeReader) -> i32 {
-    let mut said = Vec::new();
-    match report.read_to_end(&mut said) {
-        Ok(_) if said == READY => return 0,
-        Ok(0) => eprintln!("The process in the background has ended before it could serve. Its log may say why."),
-        Ok(_) => eprintln!("{}", String::from_utf8_lossy(&said)),
-        Err(error) => eprintln!("Nothing was heard of the process in the background: {error}"),
+    let mut message_bytes = Vec::new();
+    match report.read_to_end(&mut message_bytes) {
+        Ok(_) if message_bytes == READY => return 0,
+        Ok(0) => eprintln!("The background process exited before it was ready. See its log for the reason."),
+        Ok(_) => eprintln!("{}", String::from_utf8_lossy(&message_bytes)),
+        Err(error) => eprintln!("Can't read the start-up result of the background process: {error}"),
     }
     1
 }
 
-/// The file that tells other programs our process id. It is removed with this value, or by `remove`, which reports.
+/// A file that contains this process's ID. Dropping the value removes the file; `remove` does the same and reports
+/// errors.
 #[derive(Debug)]
 pub struct PidFile {
     path: PathBuf,
@@ -223,7 +231,7 @@ pub struct PidFile {
 }
 
 impl PidFile {
-    /// Writes the id of this process to `path`; after daemonizing. A file left over by a crash is overwritten.
+    /// Writes this process's ID to `path`, overwriting any file left by a crash. Call this after daemonizing.
     pub fn create(path: &Path) -> Result<PidFile, DaemonError> {
         let failed = |error| DaemonError::WritePidFile { path: path.to_owned(), error };
         let path = std::path::absolute(path).map_err(failed)?;
@@ -231,7 +239,7 @@ impl PidFile {
         Ok(PidFile { path, removed: false })
     }
 
-    /// Removes the file, unless another process has put its own there.
+    /// Removes the file, unless another process has overwritten it with its own ID.
     pub fn remove(mut self) -> Result<(), DaemonError> {
         self.try_remove()
     }
@@ -255,30 +263,30 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // Whoever wants to hear of a failure calls `remove`.
+        // Callers that need the error use `remove`.
         let _ = self.try_remove();
     }
 }
 
-/// The service manager that started the process, if it wants to be told.
+/// The service manager that started the process and expects notifications.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Supervisor {
     None,
-    /// Its datagram socket; a leading `@` is an abstract name.
+    /// systemd, with the path of its datagram socket. A leading `@` denotes an abstract socket.
     Systemd(PathBuf),
-    /// It waits for the process to stop itself once.
+    /// Upstart, which waits for the process to stop itself once to signal readiness.
     Upstart,
-    /// `supervised` asks for one whose environment variable is not there. The name of that variable.
+    /// The manager requested by `supervised` is missing. Holds the name of the unset environment variable.
     Missing(&'static str),
 }
 
-/// For a manager whose queue is full. Executors notify it, and must not stand still with it.
+/// The send timeout if the manager's queue is full. Executors send notifications and must not stall.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(100);
 const SYSTEMD_VARIABLE: &str = "NOTIFY_SOCKET";
 const UPSTART_VARIABLE: &str = "UPSTART_JOB";
 
 impl Supervisor {
-    /// Who supervises this process, by `supervised` and the environment.
+    /// Detects the service manager from `supervised` and the environment.
     pub fn detect(mode: Supervised) -> Supervisor {
         Supervisor::from_variables(mode, |name| std::env::var_os(name).map(PathBuf::from))
     }
@@ -295,13 +303,13 @@ impl Supervisor {
         }
     }
 
-    /// Whether there is one. Then the process stays in the foreground whatever `daemonize` says, as in Redis: the
-    /// manager would lose sight of it.
+    /// Returns whether there is a service manager. If so, the process ignores `daemonize`, as Redis does, because the
+    /// manager would lose track of it.
     pub fn is_present(&self) -> bool {
         matches!(self, Supervisor::Systemd(_) | Supervisor::Upstart)
     }
 
-    /// Tells that start-up is complete, with a line for `systemctl status`.
+    /// Reports that start-up is complete. `status` is shown by `systemctl status`.
     pub fn ready(&self, status: &str) -> Result<(), DaemonError> {
         match self {
             Supervisor::Systemd(socket) => notify(socket, &format!("STATUS={}\nREADY=1\n", one_line(status))),
@@ -314,7 +322,7 @@ impl Supervisor {
         }
     }
 
-    /// Tells that shutting down has begun.
+    /// Reports that shutdown has begun.
     pub fn stopping(&self, status: &str) -> Result<(), DaemonError> {
         match self {
             Supervisor::Systemd(socket) => notify(socket, &format!("STATUS={}\nSTOPPING=1\n", one_line(status))),
@@ -322,7 +330,7 @@ impl Supervisor {
         }
     }
 
-    /// How long the manager waits for [`Supervisor::alive`] before it kills the process (`WatchdogSec`).
+    /// Returns how long the manager waits for [`Supervisor::alive`] before it kills the process (`WatchdogSec`).
     pub fn watchdog(&self) -> Option<Duration> {
         let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
         let is_watched = matches!(self, Supervisor::Systemd(_))
@@ -335,12 +343,12 @@ impl Supervisor {
     }
 }
 
-/// A newline would start another assignment.
+/// Replaces newlines, which would start another assignment in the notification.
 fn one_line(status: &str) -> String {
     status.replace('\n', " ")
 }
 
-/// The protocol of sd_notify(3): one datagram of assignments.
+/// Sends one datagram of assignments, as specified in sd_notify(3).
 fn notify(socket: &Path, message: &str) -> Result<(), DaemonError> {
     let send = || -> io::Result<usize> {
         let address = match socket.as_os_str().as_bytes() {
@@ -448,8 +456,8 @@ mod tests {
 
     const REPORT: &str = "BASALT_TEST_DAEMON_REPORT";
 
-    /// Run by `daemonizes` in a process of its own. The harness keeps a second thread, which waits for this one and holds
-    /// no lock, so the check for threads is left out.
+    /// The child process of the `daemonizes` test. It skips the thread check, because the test harness has a second
+    /// thread, which only waits and holds no lock.
     #[test]
     #[ignore = "only as the child process of another test"]
     fn daemon_child() {
@@ -458,7 +466,7 @@ mod tests {
         let stdout = fs::read_link("/proc/self/fd/1").unwrap_or_default();
         let leads_session = sys::is_session_leader();
         let written = fs::write(report, format!("{outcome:?} {leads_session} {}", stdout.display()));
-        // Ends the copy of the test process, whose other thread is not there.
+        // Exit directly, because the harness's other thread does not exist in the forked copy.
         sys::exit_immediately(i32::from(written.is_err()))
     }
 

@@ -1,8 +1,8 @@
-//! DEBUG DIGEST and DEBUG DIGEST-VALUE: fingerprints of a data set that equal those of a Redis with the same data.
+//! DEBUG DIGEST and DEBUG DIGEST-VALUE: fingerprints that match those of a Redis server with the same data.
 //!
-//! Both are made of SHA-1 and two ways to add to a digest: *xor* (order does not matter: keys, members of sets) and *mix* (order
-//! does: name before value, elements of lists). Keys are xored together per database, so every core digests its own keys and
-//! the results are joined by xor; the database numbers are mixed in once, over all cores, in [`dataset_digest`].
+//! A digest combines SHA-1 hashes in two ways: *xor* where order does not matter (keys, set members), and *mix* where
+//! it does (name before value, list elements). The keys of a database are combined by xor, so each shard digests its
+//! own keys and the results are xored together. [`dataset_digest`] then mixes in each database number once.
 
 use sha1::{Digest as _, Sha1};
 
@@ -15,11 +15,12 @@ use crate::types::set::SetRef;
 use crate::types::stream::{Entries, Id, Stream};
 use crate::types::zset::compact as compact_zset;
 
-/// Mixed into the digest of a key that has an expiry; the time itself is not, as it differs between nodes.
+/// The marker added to the digest of a key with an expiry. The time itself is omitted, because it differs between
+/// nodes.
 const EXPIRE_MARK: &[u8] = b"!!expire!!";
-/// The same of a field of a hash.
+/// The marker for a hash field with an expiry.
 const FIELD_EXPIRE_MARK: &[u8] = b"!!hexpire!!";
-/// The same of a member of a set.
+/// The marker for a set member with an expiry.
 const MEMBER_EXPIRE_MARK: &[u8] = b"!!sexpire!!";
 
 /// A digest under construction, or a finished one.
@@ -27,23 +28,23 @@ const MEMBER_EXPIRE_MARK: &[u8] = b"!!sexpire!!";
 pub struct Digest([u8; 20]);
 
 impl Digest {
-    /// Adds something whose order does not matter.
+    /// Adds data whose order does not matter.
     pub fn xor(&mut self, data: &[u8]) {
         self.join(&Digest(Sha1::digest(data).into()));
     }
 
-    /// Adds something whose order matters.
+    /// Adds data whose order matters.
     pub fn mix(&mut self, data: &[u8]) {
         self.xor(data);
         self.0 = Sha1::digest(self.0).into();
     }
 
-    /// Joins the digest of other keys, of this core or another.
+    /// Combines this digest with the digest of other keys, from any shard.
     pub fn join(&mut self, other: &Digest) {
         self.0.iter_mut().zip(other.0).for_each(|(mine, theirs)| *mine ^= theirs);
     }
 
-    /// 40 hex digits, as the replies have it.
+    /// Returns the digest as 40 hex digits, as used in replies.
     pub fn hex(&self) -> String {
         use std::fmt::Write;
         self.0.iter().fold(String::with_capacity(40), |mut text, byte| {
@@ -67,7 +68,7 @@ impl From<Option<u64>> for Expires {
     }
 }
 
-/// Redis's number for the type of a value.
+/// Returns Redis's numeric code for the value's type.
 fn type_number(value: ValueRef<'_>) -> u32 {
     let kind = match value {
         ValueRef::Str(_) => Kind::String,
@@ -132,7 +133,7 @@ fn mix_set(digest: &mut Digest, set: SetRef<'_>) {
     }
 }
 
-/// Adds two parts that belong together, to others of which the order does not matter: a field with its value, a member with its score.
+/// Adds an ordered pair, such as a field and its value or a member and its score, to an unordered collection.
 fn mix_field(digest: &mut Digest, name: &[u8], value: &[u8]) {
     let mut field = Digest::default();
     field.mix(name);
@@ -140,7 +141,7 @@ fn mix_field(digest: &mut Digest, name: &[u8], value: &[u8]) {
     digest.xor(&field.0);
 }
 
-/// As Redis 7.4 has it; without an expiry the same as earlier ones.
+/// Adds a hash field as Redis 7.4 does. Without an expiry, the result also matches earlier versions.
 fn mix_hash_field(digest: &mut Digest, name: &[u8], value: &[u8], expires: Expires) {
     let mut field = Digest::default();
     field.mix(name);
@@ -174,25 +175,25 @@ fn add_value(digest: &mut Digest, value: ValueRef<'_>, expires: Expires) {
     }
 }
 
-/// DEBUG DIGEST-VALUE of one key; of a key that is not there it is [`Digest::default`].
+/// Returns the DEBUG DIGEST-VALUE of a key. The digest of a missing key is [`Digest::default`].
 pub fn value_digest(value: ValueRef<'_>, expires: Expires) -> Digest {
     let mut digest = Digest::default();
     add_value(&mut digest, value, expires);
     digest
 }
 
-/// What one key adds to its database, by [`Digest::join`].
+/// Returns one key's contribution to its database's digest, to be combined with [`Digest::join`].
 pub fn key_digest(key: &[u8], value: ValueRef<'_>, expires: Expires) -> Digest {
     let mut digest = Digest::default();
     digest.mix(key);
     add_value(&mut digest, value, expires);
-    // A part whose order does not matter enters as its hash, like any other data.
+    // The key's digest is hashed once more, like any other data that is added by xor.
     let mut part = Digest::default();
     part.xor(&digest.0);
     part
 }
 
-/// DEBUG DIGEST: from the joined key digests of each database that has keys, by ascending number.
+/// Computes DEBUG DIGEST from the combined key digests of each non-empty database, given in ascending order.
 pub fn dataset_digest(databases: impl IntoIterator<Item = (u32, Digest)>) -> Digest {
     let mut digest = Digest::default();
     for (db, keys) in databases {
@@ -211,7 +212,7 @@ mod tests {
         ValueRef::Str(StrRef::Inline(value))
     }
 
-    /// All digests here are those of redis-server 7.0.15 with the same data.
+    /// The expected digests come from redis-server 7.0.15 with the same data.
     #[test]
     fn values() {
         let one = ValueRef::Str(StrRef::Int(1));

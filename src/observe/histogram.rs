@@ -1,45 +1,47 @@
-//! A latency histogram: how many calls took how long, from 1 ns to 1 s.
+//! A log-linear latency histogram for durations from 1 ns to 1 s.
 //!
-//! Log-linear: values below 256 ns have a bucket each, above that every power of two is cut into 128 buckets, so a bucket is
-//! never wider than 1/128 of its value. These are the bucket edges of the histogram that Redis keeps (two significant digits up
-//! to one second), so percentiles and LATENCY HISTOGRAM show what Redis would show for the same calls.
+//! Each value below 256 ns has its own bucket. Above that, every power of two is split into 128 buckets, so a bucket is
+//! never wider than 1/128 of its value. Redis uses the same bucket edges (two significant digits, up to one second), so
+//! percentiles and LATENCY HISTOGRAM match Redis for the same calls.
 //!
 //! Invariants
-//! - buckets are allocated one chunk (128 buckets, 1 KiB) at a time, when the first value falls into it: a command whose calls
-//!   all take 0.3 to 5 µs holds five chunks
-//! - `total` is the sum of all buckets
+//! - Buckets are allocated on first use, in chunks of 128 (1 KiB). A command whose calls all take 0.3 to 5 µs uses five
+//!   chunks.
+//! - `total` is the sum of all buckets.
 
-/// Calls shorter than this are counted as this long.
+/// The shortest recorded duration. Shorter calls are clamped to it.
 pub const MIN_NANOS: u64 = 1;
-/// Calls longer than this are counted as this long.
+/// The longest recorded duration. Longer calls are clamped to it.
 pub const MAX_NANOS: u64 = 1_000_000_000;
 
 const CHUNK_BITS: u32 = 7;
 const CHUNK_BUCKETS: usize = 1 << CHUNK_BITS;
-/// The chunk of [`MAX_NANOS`] and all before it.
+/// The number of chunks needed to cover [`MAX_NANOS`].
 const CHUNKS: usize = (bucket_of(MAX_NANOS) >> CHUNK_BITS) + 1;
 
-/// LATENCY HISTOGRAM's steps are powers of two from this on.
+/// The first step of LATENCY HISTOGRAM. Each further step doubles it.
 const FIRST_STEP_NANOS: u64 = 1024;
 
 type Chunk = Box<[u64; CHUNK_BUCKETS]>;
 
-/// How long the calls of one command took.
+/// The latency distribution of one command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// Empty until the first call is counted, as most commands are never called. Then it has [`CHUNKS`] places.
+    /// The chunks of buckets: [`CHUNKS`] entries, or empty until the first call, because most commands are never
+    /// called.
     chunks: Box<[Option<Chunk>]>,
     total: u64,
 }
 
-/// The bucket of a value: 0 to 255 for themselves, then 128 a power of two.
+/// Returns the bucket index of a duration. Values 0 to 255 map to themselves; above that there are 128 buckets per
+/// power of two.
 const fn bucket_of(nanos: u64) -> usize {
     // The `| 255` puts everything below 256 into power 0.
     let power = (nanos | 255).ilog2() - CHUNK_BITS;
     ((power as usize) << CHUNK_BITS) + (nanos >> power) as usize
 }
 
-/// The least value of a bucket, and the greatest.
+/// Returns the smallest and largest value of a bucket.
 fn bounds_of(bucket: usize) -> (u64, u64) {
     let power = (bucket >> CHUNK_BITS).saturating_sub(1) as u32;
     let low = ((bucket - ((power as usize) << CHUNK_BITS)) as u64) << power;
@@ -59,7 +61,7 @@ impl Histogram {
         self.total += 1;
     }
 
-    /// The chunk at `index`, which is allocated if it is missing.
+    /// Returns the chunk at `index`, allocating it if needed.
     #[cold]
     fn chunk(&mut self, index: usize) -> &mut Chunk {
         if self.chunks.is_empty() {
@@ -68,7 +70,7 @@ impl Histogram {
         self.chunks[index].get_or_insert_with(|| Box::new([0; CHUNK_BUCKETS]))
     }
 
-    /// How many calls were counted.
+    /// Returns the number of recorded calls.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -77,7 +79,7 @@ impl Histogram {
         self.total == 0
     }
 
-    /// Adds the calls of another core.
+    /// Adds the calls recorded by another shard.
     pub fn merge(&mut self, other: &Histogram) {
         for (index, theirs) in other.chunks.iter().enumerate() {
             let Some(theirs) = theirs else { continue };
@@ -86,7 +88,7 @@ impl Histogram {
         self.total += other.total;
     }
 
-    /// Forgets all calls; keeps the memory, as the same command will be called again.
+    /// Clears all counts. The memory is kept, because the command is likely to be called again.
     pub fn reset(&mut self) {
         for chunk in self.chunks.iter_mut().flatten() {
             chunk.fill(0);
@@ -94,7 +96,7 @@ impl Histogram {
         self.total = 0;
     }
 
-    /// The buckets that are not empty, ascending, with their counts.
+    /// Iterates over the non-empty buckets and their counts, in ascending order.
     fn filled(&self) -> impl Iterator<Item = (usize, u64)> {
         self.chunks.iter().enumerate().flat_map(|(index, chunk)| {
             let counts = chunk.iter().flat_map(|chunk| chunk.iter());
@@ -105,7 +107,8 @@ impl Histogram {
         })
     }
 
-    /// The time within which `percent` of the calls ended, to the bucket's upper edge (its lower edge for percentile 0); 0 without calls.
+    /// Returns the latency at percentile `percent`, rounded to the bucket's upper edge (lower edge for percentile 0).
+    /// Returns 0 if there are no calls.
     pub fn percentile_nanos(&self, percent: f64) -> u64 {
         let wanted = ((percent.clamp(0.0, 100.0) / 100.0 * self.total as f64 + 0.5) as u64).max(1);
         let mut seen = 0;
@@ -119,8 +122,8 @@ impl Histogram {
         0
     }
 
-    /// The cumulative distribution of LATENCY HISTOGRAM: upper edge in microseconds and calls up to it, in steps of powers of
-    /// two, only the steps that add calls.
+    /// Returns the cumulative distribution for LATENCY HISTOGRAM as pairs of an upper edge in microseconds and the
+    /// calls up to it. Steps are powers of two, and steps that add no calls are omitted.
     pub fn cumulative_micros(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
@@ -136,12 +139,13 @@ impl Histogram {
     }
 }
 
-/// The upper edges of the steps of [`Histogram::cumulative_micros`], as far as half an hour.
+/// Iterates over the upper edges of the steps of [`Histogram::cumulative_micros`], up to about half an hour.
 pub fn step_edges_nanos() -> impl Iterator<Item = u64> {
     (0..32).map(|step| step_of(FIRST_STEP_NANOS << step))
 }
 
-/// The upper edge of the step that holds a bucket's upper edge. A step ends with the whole bucket its power of two begins.
+/// Returns the upper edge of the step that contains `high`. A step extends to the end of the bucket that starts at its
+/// power of two.
 fn step_of(high: u64) -> u64 {
     let mut power = FIRST_STEP_NANOS;
     loop {

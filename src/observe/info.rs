@@ -1,8 +1,8 @@
-//! INFO: one text from one plain struct.
+//! INFO: the data that it reports, and the selection of its sections.
 //!
-//! Whoever answers INFO fills a [`NodeInfo`] from all cores and asks for [`render`]. Names and order of the fields are Redis 7.2's;
-//! fields for which Basalt has nothing that could ever count (forks, copy on write, active defragmentation, I/O threads) are
-//! present with the value that says so, as monitoring tools look for them. `basalt_version` and the section `shards` are our own.
+//! The INFO handler fills a [`NodeInfo`] from all shards and calls [`render`]. Field names and order match Redis 7.2.
+//! Fields that do not apply to Basalt (forks, copy-on-write, active defragmentation, I/O threads) have constant values,
+//! because monitoring tools expect them. `basalt_version` and the `shards` section are Basalt extensions.
 
 use super::info_text;
 use super::memory::MemoryInfo;
@@ -11,40 +11,40 @@ use super::stats::ShardStats;
 use crate::commands::identity::Mode;
 use crate::net::tls::Certificates;
 
-/// Everything INFO tells.
+/// All data that INFO reports.
 #[derive(Clone, Debug, Default)]
 pub struct NodeInfo {
     pub server: ServerInfo,
     pub clients: ClientsInfo,
     pub memory: MemoryInfo,
     pub persistence: PersistenceInfo,
-    /// Merged over the cores.
+    /// The counters of all shards, merged.
     pub stats: ShardStats,
     pub gauges: StatGauges,
     pub replication: ReplicationInfo,
     pub cpu: CpuInfo,
-    /// Full names (`config|get`) by dense command index.
+    /// Full command names (`config|get`), indexed by command ID.
     pub command_names: Vec<String>,
     /// `latency-tracking-info-percentiles`.
     pub latency_percentiles: Vec<f64>,
-    /// Merged over the cores; see [`merge_databases`].
+    /// The databases of all shards, merged by [`merge_databases`].
     pub databases: Vec<DbInfo>,
-    /// By core number.
+    /// Per-shard statistics, indexed by shard.
     pub shards: Vec<ShardInfo>,
     pub active_shards: usize,
     pub balance: BalanceInfo,
-    /// The section of a Sentinel; of a node `None`.
+    /// The text of the `sentinel` section, or `None` on a data node.
     pub sentinel: Option<String>,
 }
 
-/// How slots have followed the load and the configuration.
+/// Statistics on the rebalancing of slots between shards.
 #[derive(Clone, Debug, Default)]
 pub struct BalanceInfo {
     pub changes: u64,
     pub put_off: u64,
-    /// The last of either, with its reason.
+    /// The latest rebalance or postponement, with its reason.
     pub last: String,
-    /// The runs of slots with their cores.
+    /// The slot ranges and the shards that own them.
     pub slot_map: String,
 }
 
@@ -58,7 +58,7 @@ pub struct ServerInfo {
     /// `uname`: system name, release, machine.
     pub os: String,
     pub monotonic_clock: String,
-    /// What the cores wait for their sockets with: `io_uring` or `epoll`.
+    /// The I/O backend: `io_uring` or `epoll`.
     pub io_driver: &'static str,
     pub process_id: u32,
     /// `no`, `systemd`, ...
@@ -75,7 +75,7 @@ pub struct ServerInfo {
     pub executable: String,
     pub config_file: String,
     pub availability_zone: String,
-    /// While a shutdown waits for replicas.
+    /// The time left while a shutdown waits for replicas.
     pub shutdown_in_milliseconds: Option<u64>,
     pub listeners: Vec<Listener>,
     /// `None` without TLS.
@@ -88,13 +88,13 @@ pub struct Listener {
     /// `tcp`, `unix`, `tls`.
     pub name: String,
     pub bind: Vec<String>,
-    /// None for a Unix socket.
+    /// The port, or `None` for a Unix socket.
     pub port: Option<u16>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ClientsInfo {
-    /// Without replicas.
+    /// The number of connected clients, excluding replicas.
     pub connected: u64,
     pub cluster_connections: u64,
     pub maxclients: u64,
@@ -110,7 +110,7 @@ pub struct ClientsInfo {
     pub blocking_keys_on_nokey: u64,
 }
 
-/// How far a snapshot is.
+/// The progress of a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotInfo {
     pub running_s: u64,
@@ -123,7 +123,7 @@ impl SnapshotInfo {
         100.0 * self.keys_written.min(self.keys) as f64 / self.keys.max(1) as f64
     }
 
-    /// Of two cores together.
+    /// Combines the progress of two shards.
     pub fn merge(self, other: SnapshotInfo) -> SnapshotInfo {
         SnapshotInfo {
             running_s: self.running_s.max(other.running_s),
@@ -135,31 +135,32 @@ impl SnapshotInfo {
 
 #[derive(Clone, Debug, Default)]
 pub struct PersistenceInfo {
-    /// Of the snapshot that is being made.
+    /// The progress of the running snapshot, if there is one.
     pub snapshot: Option<SnapshotInfo>,
-    /// How long the last one took.
+    /// The duration of the last snapshot, in seconds.
     pub last_snapshot_s: Option<u64>,
     pub changes_since_last_save: u64,
     pub last_save_time: u64,
 }
 
-/// BarrierWork figures of the section `stats`; the rest of it are counters.
+/// The gauges of the `stats` section. Its other fields are counters.
 #[derive(Clone, Debug, Default)]
 pub struct StatGauges {
-    /// Writes that wait for the replication executor.
+    /// The bytes of writes waiting for the control executor.
     pub journal_pending_bytes: u64,
-    /// Estimated share of keys that have expired but are still there, in percent.
+    /// The estimated percentage of keys that have expired but are not deleted yet.
     pub expired_stale_percent: f64,
-    /// How long memory has been above `maxmemory` now.
+    /// How long memory use has currently been above `maxmemory`.
     pub eviction_exceeded_ms: u64,
     pub pubsub_channels: u64,
     pub pubsub_patterns: u64,
     pub pubsub_shard_channels: u64,
-    /// Keys that clients of a writable replica have written and that it expires itself.
+    /// The number of keys that clients wrote to a writable replica and that the replica expires itself.
     pub own_expiries: u64,
-    /// Open links to targets of MIGRATE.
+    /// The number of open connections to MIGRATE targets.
     pub migrate_links: u64,
-    /// Client-side caching: keys remembered, readers of them, prefixes listened to.
+    /// The number of keys tracked for client-side caching. The next two fields count their readers and the broadcast
+    /// prefixes.
     pub tracking_keys: u64,
     pub tracking_items: u64,
     pub tracking_prefixes: u64,
@@ -168,7 +169,7 @@ pub struct StatGauges {
 #[derive(Clone, Debug, Default)]
 pub struct ReplicationInfo {
     pub status: Status,
-    /// Replicas with little enough lag; only with `min-replicas-to-write` on.
+    /// The number of replicas within the allowed lag, or `None` if `min-replicas-to-write` is off.
     pub good_replicas: Option<u64>,
     /// The directives `replica-priority`, `replica-read-only`, `replica-announced` and `repl-backlog-size`.
     pub priority: u32,
@@ -184,7 +185,7 @@ pub struct CpuInfo {
     pub user_us: u64,
     pub children_sys_us: u64,
     pub children_user_us: u64,
-    /// Of the shard executors; Redis names these after its main thread.
+    /// The system time of the shard executors. INFO reports it under Redis's `main_thread` names.
     pub executors_sys_us: u64,
     pub executors_user_us: u64,
 }
@@ -195,9 +196,9 @@ pub struct DbInfo {
     pub db: usize,
     pub keys: u64,
     pub expires: u64,
-    /// Mean over the keys with an expiry.
+    /// The mean TTL of the keys that have an expiry.
     pub avg_ttl_ms: u64,
-    /// Hashes and sets with a field or member that expires.
+    /// The number of hashes and sets with an expiring field or member.
     pub subexpiry: u64,
 }
 
@@ -210,20 +211,20 @@ pub struct ShardInfo {
     pub connections: u64,
     pub used_memory: u64,
     pub ops_per_second: u64,
-    /// Requests that hold or wait for locks of the core's keys.
+    /// The number of requests that hold or wait for locks on this shard.
     pub locks: u64,
-    /// Keys of the core that clients watch.
+    /// The number of this shard's keys that clients watch.
     pub watched_keys: u64,
-    /// Processor time of the shard's thread.
+    /// The CPU time of the shard's executor.
     pub cpu_us: u64,
-    /// Everything else comes from the core's own counters.
+    /// The shard's counters, which supply the remaining fields.
     pub counters: super::stats::Counters,
 }
 
-/// Joins the databases of several cores; those without keys are left out.
-pub fn merge_databases(cores: impl IntoIterator<Item = Vec<DbInfo>>) -> Vec<DbInfo> {
+/// Merges the databases of several shards, omitting empty databases.
+pub fn merge_databases(per_shard: impl IntoIterator<Item = Vec<DbInfo>>) -> Vec<DbInfo> {
     let mut merged: Vec<DbInfo> = Vec::new();
-    for info in cores.into_iter().flatten().filter(|info| info.keys > 0) {
+    for info in per_shard.into_iter().flatten().filter(|info| info.keys > 0) {
         match merged.iter_mut().find(|known| known.db == info.db) {
             None => merged.push(info),
             Some(known) => {
@@ -240,7 +241,7 @@ pub fn merge_databases(cores: impl IntoIterator<Item = Vec<DbInfo>>) -> Vec<DbIn
     merged
 }
 
-/// A section, in INFO's order.
+/// An INFO section. The variants are in output order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
     Server,
@@ -302,7 +303,7 @@ impl Section {
         }
     }
 
-    /// Whether such a process has it: a Sentinel has no data to tell of.
+    /// Returns whether this process has the section. A Sentinel has no sections about data.
     fn is_of(self, node: &NodeInfo) -> bool {
         use Section::{Clients, Cpu, Sentinel, Server, Stats};
         match node.sentinel {
@@ -317,12 +318,12 @@ impl Section {
     }
 }
 
-/// The sections one INFO asks for, by place in [`Section::ALL`].
+/// The sections that an INFO command requests, indexed like [`Section::ALL`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sections([bool; Section::ALL.len()]);
 
 impl Sections {
-    /// From INFO's arguments. Names in any case; names of nothing are ignored, as in Redis, whose modules may add sections.
+    /// Parses INFO's arguments, ignoring case. Unknown names are ignored as in Redis, where modules may add sections.
     pub fn parse<'a>(args: impl IntoIterator<Item = &'a [u8]>) -> Sections {
         let mut wanted = Sections::default();
         let mut none = true;
@@ -352,7 +353,7 @@ impl Sections {
     }
 }
 
-/// The text of INFO: the wanted sections with a blank line between them.
+/// Renders the requested sections, separated by blank lines.
 pub fn render(node: &NodeInfo, sections: &Sections) -> String {
     let mut text = String::with_capacity(8 * 1024);
     for section in Section::ALL.into_iter().filter(|section| sections.has(*section) && section.is_of(node)) {
@@ -364,7 +365,7 @@ pub fn render(node: &NodeInfo, sections: &Sections) -> String {
     text
 }
 
-/// `967.66K`, as INFO's `_human` fields.
+/// Formats a size like INFO's `_human` fields, for example `967.66K`.
 pub fn bytes_to_human(bytes: u64) -> String {
     const UNITS: [char; 5] = ['K', 'M', 'G', 'T', 'P'];
     if bytes < 1024 {
@@ -464,7 +465,7 @@ mod tests {
         );
     }
 
-    /// Every field of redis-server 7.0.15 is there, in its order; 7.2 and we only add.
+    /// Every field of redis-server 7.0.15 is present, in the same order. Redis 7.2 and Basalt only add fields.
     #[test]
     fn fields_and_their_order_are_those_of_redis() {
         let text = render(&node(), &parse(&["all"]));

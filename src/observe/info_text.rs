@@ -1,4 +1,4 @@
-//! The lines of each INFO section.
+//! Formats the text of each INFO section.
 
 use std::fmt::Write;
 
@@ -142,7 +142,7 @@ fn memory(text: &mut String, node: &NodeInfo) {
         "number_of_cached_scripts": "{}", memory.scripts.scripts;
         "number_of_functions": "{}", memory.scripts.functions;
         "number_of_libraries": "{}", memory.scripts.libraries;
-        // Functions have no interpreter of their own.
+        // Functions share the interpreter with scripts.
         "used_memory_vm_functions": "0";
         "used_memory_vm_total": "{}", memory.lua;
         "used_memory_vm_total_human": "{}", human(memory.lua);
@@ -181,8 +181,8 @@ fn persistence(text: &mut String, node: &NodeInfo) {
     let (load, files) = (&status.loading, &status.files);
     let snapshot = persistence.snapshot.unwrap_or_default();
     let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
-    let ended = |last: Option<(bool, u64)>| if last.is_none_or(|(is_well, _)| is_well) { "ok" } else { "err" };
-    // Also one for replicas, as in Redis.
+    let ended = |last: Option<(bool, u64)>| if last.is_none_or(|(succeeded, _)| succeeded) { "ok" } else { "err" };
+    // As in Redis, a snapshot for replicas also counts as a background save.
     let running_s = persistence.snapshot.filter(|_| files.rewriting_s.is_none()).map(|snapshot| snapshot.running_s);
     let saving_s = files.saving_s.or(running_s);
     let last_save_s = files.last_save.map(|(_, seconds)| seconds).max(persistence.last_snapshot_s);
@@ -190,7 +190,7 @@ fn persistence(text: &mut String, node: &NodeInfo) {
     lines!(text,
         "loading": "{}", u8::from(load.as_ref().is_some_and(|load| !load.is_async));
         "async_loading": "{}", u8::from(load.as_ref().is_some_and(|load| load.is_async));
-        // A snapshot never forks, so nothing is ever copied on write.
+        // Snapshots do not fork, so there is no copy-on-write memory.
         "current_cow_peak": "0";
         "current_cow_size": "0";
         "current_cow_size_age": "0";
@@ -294,7 +294,7 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "total_writes_processed": "{}", counters.writes_processed;
         "io_threaded_reads_processed": "0";
         "io_threaded_writes_processed": "0";
-        // From Redis 7.4; where they stand there.
+        // These two fields come from Redis 7.4 and have the same position as there.
         "client_query_buffer_limit_disconnections": "{}", counters.query_buffer_limit_disconnections;
         "client_output_buffer_limit_disconnections": "{}", counters.output_buffer_limit_disconnections + links.output_limit_disconnections;
         "reply_buffer_shrinks": "0";
@@ -331,7 +331,7 @@ fn cpu(text: &mut String, node: &NodeInfo) {
     );
 }
 
-/// Names and counters of the commands for which `wanted` holds.
+/// Iterates over the names and statistics of the commands that match `wanted`.
 fn commands<'a>(
     node: &'a NodeInfo,
     wanted: impl Fn(&super::stats::CommandStats) -> bool + 'a,
@@ -362,7 +362,7 @@ fn errorstats(text: &mut String, node: &NodeInfo) {
     }
 }
 
-/// A client can have a say in an error code; it must not be able to forge lines of INFO.
+/// Sanitizes an error code. Clients can influence error codes and must not be able to forge INFO lines.
 fn safe_name(name: &[u8]) -> String {
     let text = String::from_utf8_lossy(name);
     text.chars().map(|c| if matches!(c, '#' | ':' | '\n' | '\r') { '_' } else { c }).collect()
@@ -381,7 +381,7 @@ fn latencystats(text: &mut String, node: &NodeInfo) {
     }
 }
 
-/// `99.9`: six digits behind the point at most, no zeros at the end.
+/// Formats a percentile with at most six decimals and no trailing zeros, for example `99.9`.
 fn percent_name(percent: f64) -> String {
     let digits = format!("{percent:.6}");
     digits.trim_end_matches('0').trim_end_matches('.').to_owned()

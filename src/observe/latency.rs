@@ -1,10 +1,10 @@
-//! The latency monitor of one core: when something took at least `latency-monitor-threshold`, and how long.
+//! One shard's latency monitor: records events that took at least `latency-monitor-threshold`.
 //!
 //! Invariants
-//! - an event keeps at most one sample a second, the worst, and at most [`HISTORY_LEN`] samples, the latest
-//! - samples of an event are in time order
+//! - An event keeps only the worst sample of each second, and only the latest [`HISTORY_LEN`] samples.
+//! - An event's samples are in time order.
 //!
-//! The monitors of all cores are joined by [`LatencyMonitor::merge`]; every LATENCY reply is made from the joined one.
+//! Every LATENCY reply is built from the monitors of all shards, combined by [`LatencyMonitor::merge`].
 
 use std::collections::VecDeque;
 
@@ -14,28 +14,28 @@ use super::stats::CommandStats;
 use crate::commands::Error;
 use crate::resp::Writer;
 
-/// Samples kept of an event.
+/// The maximum number of samples per event.
 pub const HISTORY_LEN: usize = 160;
 
-/// The worst of one second.
+/// The worst latency within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     pub unix_time_seconds: u64,
     pub latency_ms: u64,
 }
 
-/// What is known of one event.
+/// The latency history of one event type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// `command`, `fast-command`, `expire-cycle`, `eviction-cycle`, ...
     pub name: &'static str,
-    /// Worst since the start or the last LATENCY RESET; the history may have lost it.
+    /// The worst latency since start-up or LATENCY RESET, even if its sample has left the history.
     pub max_ms: u64,
     samples: VecDeque<Sample>,
 }
 
 impl Event {
-    /// Oldest first; never empty.
+    /// Iterates over the samples, oldest first. There is always at least one.
     pub fn samples(&self) -> impl ExactSizeIterator<Item = Sample> {
         self.samples.iter().copied()
     }
@@ -67,7 +67,7 @@ impl Event {
     }
 }
 
-/// The events of one core, or of all.
+/// The latency events of one shard, or of all shards after merging.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LatencyMonitor {
     threshold_ms: u64,
@@ -80,7 +80,7 @@ impl LatencyMonitor {
         LatencyMonitor { threshold_ms, events: Vec::new() }
     }
 
-    /// CONFIG SET latency-monitor-threshold.
+    /// Applies a new `latency-monitor-threshold`.
     pub fn set_threshold_ms(&mut self, threshold_ms: u64) {
         self.threshold_ms = threshold_ms;
     }
@@ -89,7 +89,7 @@ impl LatencyMonitor {
         self.threshold_ms
     }
 
-    /// Notes that `event` took so long, if that is long enough.
+    /// Records a sample for `event` if its latency reaches the threshold.
     #[inline]
     pub fn observe(&mut self, event: &'static str, unix_time_seconds: u64, latency_ms: u64) {
         if self.threshold_ms != 0 && latency_ms >= self.threshold_ms {
@@ -114,12 +114,12 @@ impl LatencyMonitor {
         &self.events
     }
 
-    /// The event of this name, as given (names of events are looked up with their case).
+    /// Finds an event by its case-sensitive name.
     pub fn event(&self, name: &[u8]) -> Option<&Event> {
         self.events.iter().find(|event| event.name.as_bytes() == name)
     }
 
-    /// Adds what another core saw.
+    /// Adds the events of another shard.
     pub fn merge(&mut self, other: &LatencyMonitor) {
         self.threshold_ms = self.threshold_ms.max(other.threshold_ms);
         for event in &other.events {
@@ -127,7 +127,8 @@ impl LatencyMonitor {
         }
     }
 
-    /// LATENCY RESET: forgets the events of these names (in any case), or all when there are none. Returns those forgotten.
+    /// Implements LATENCY RESET: removes the named events, ignoring case, or all events if `names` is empty. Returns
+    /// the removed names.
     pub fn reset<'a>(&mut self, names: impl IntoIterator<Item = &'a [u8]>) -> Vec<&'static str> {
         let names: Vec<&[u8]> = names.into_iter().collect();
         let hit = |event: &Event| {
@@ -139,7 +140,7 @@ impl LatencyMonitor {
     }
 }
 
-/// The reply to LATENCY RESET, from what each core forgot: an event counts once, on however many cores it was seen.
+/// Returns the reply to LATENCY RESET: the number of distinct events that the shards removed.
 pub fn reset_count(forgotten: impl IntoIterator<Item = Vec<&'static str>>) -> i64 {
     let mut names: Vec<&str> = forgotten.into_iter().flatten().collect();
     names.sort_unstable();
@@ -147,7 +148,7 @@ pub fn reset_count(forgotten: impl IntoIterator<Item = Vec<&'static str>>) -> i6
     names.len() as i64
 }
 
-/// LATENCY HISTORY.
+/// Writes the reply to LATENCY HISTORY.
 pub fn write_history(out: &mut Writer<'_>, monitor: &LatencyMonitor, event: &[u8]) {
     let Some(event) = monitor.event(event) else { return out.array(0) };
     out.array(event.samples().len());
@@ -158,7 +159,7 @@ pub fn write_history(out: &mut Writer<'_>, monitor: &LatencyMonitor, event: &[u8
     }
 }
 
-/// LATENCY LATEST.
+/// Writes the reply to LATENCY LATEST.
 pub fn write_latest(out: &mut Writer<'_>, monitor: &LatencyMonitor) {
     out.array(monitor.events().len());
     for event in monitor.events() {
@@ -170,7 +171,7 @@ pub fn write_latest(out: &mut Writer<'_>, monitor: &LatencyMonitor) {
     }
 }
 
-/// LATENCY GRAPH.
+/// Writes the reply to LATENCY GRAPH.
 pub fn write_graph(
     out: &mut Writer<'_>,
     monitor: &LatencyMonitor,
@@ -184,8 +185,8 @@ pub fn write_graph(
     Ok(())
 }
 
-/// LATENCY HISTOGRAM: of the `wanted` commands and their subcommands, or of all when there are none. `names` are full names
-/// (`config|get`) by dense command index.
+/// Writes the reply to LATENCY HISTOGRAM for the `wanted` commands and their subcommands, or for all commands if
+/// `wanted` is empty. `names` holds full names (`config|get`), indexed by command ID.
 pub fn write_histogram(out: &mut Writer<'_>, names: &[String], stats: &[CommandStats], wanted: &[&[u8]]) {
     let called = || names.iter().zip(stats).filter(|(_, stats)| !stats.latency.is_empty());
     let shown: Vec<(&String, &CommandStats)> = if wanted.is_empty() {
@@ -200,7 +201,7 @@ pub fn write_histogram(out: &mut Writer<'_>, names: &[String], stats: &[CommandS
     }
 }
 
-/// Whether a full name is the wanted one or one of its subcommands.
+/// Returns whether `name` is the command `wanted` or one of its subcommands.
 fn is_of(name: &str, wanted: &[u8]) -> bool {
     let name = name.as_bytes();
     name.len() >= wanted.len()

@@ -1,16 +1,16 @@
-//! LATENCY GRAPH and LATENCY DOCTOR: what the samples of an event look like, in text.
+//! The text reports of LATENCY GRAPH and LATENCY DOCTOR.
 
 use std::fmt::Write;
 
 use super::latency::{Event, LatencyMonitor};
 
-/// Samples side by side; more continue in a graph below.
+/// The number of samples per graph. Further samples continue in another graph below.
 const GRAPH_COLUMNS: usize = 80;
 const GRAPH_ROWS: usize = 4;
-/// Fill levels of one character cell, lowest first; `|` is a cell with more above it.
+/// The fill levels of one character cell, lowest first. A cell below the top of its bar is drawn as `|`.
 const LEVELS: [char; 3] = ['_', 'o', '#'];
 
-/// LATENCY GRAPH: bars, and below each, downwards, how long ago it was.
+/// Renders LATENCY GRAPH: one bar per sample, with its age written vertically below.
 pub fn graph(event: &Event, unix_time_seconds: u64) -> String {
     let latencies: Vec<u64> = event.samples().map(|sample| sample.latency_ms).collect();
     let low = latencies.iter().copied().min().unwrap_or(0);
@@ -40,7 +40,7 @@ struct Bar {
     label: String,
 }
 
-/// Where a latency stands between the lowest and the highest.
+/// Scales a latency between `low` and `high` to a bar level.
 fn level(latency: u64, low: u64, high: u64) -> usize {
     let steps = (GRAPH_ROWS * LEVELS.len()) as u128;
     let range = u128::from((high - low).max(1));
@@ -74,7 +74,7 @@ fn draw(text: &mut String, bars: &[Bar]) {
     }
 }
 
-/// What the doctor looks at besides the events.
+/// The inputs of LATENCY DOCTOR other than the events.
 #[derive(Clone, Copy, Debug)]
 pub struct DoctorInput {
     pub unix_time_seconds: u64,
@@ -102,7 +102,8 @@ fn analyse(event: &Event, unix_time_seconds: u64) -> Analysis {
     Analysis { samples, mean_ms, deviation_ms, seconds_between: seconds as f64 / samples as f64 }
 }
 
-/// LATENCY DOCTOR. The line of an event is Redis's, as tools read it; the rest is in our own words.
+/// Builds the LATENCY DOCTOR report. Event lines use Redis's format, because tools parse them; the advice is Basalt's
+/// own.
 pub fn doctor(monitor: &LatencyMonitor, input: DoctorInput) -> String {
     if monitor.events().is_empty() && monitor.threshold_ms() == 0 {
         return "Latency monitoring is off. CONFIG SET latency-monitor-threshold <milliseconds> turns it on.\n".into();
@@ -189,7 +190,7 @@ mod tests {
     const INPUT: DoctorInput =
         DoctorInput { unix_time_seconds: 1795221978, slowlog_slower_than_us: 10_000, hz: 10, anon_huge_pages: 0 };
 
-    /// DEBUG SLEEPs in redis-server 7.0.15.
+    /// Samples from DEBUG SLEEP calls in redis-server 7.0.15.
     fn monitor() -> LatencyMonitor {
         let mut monitor = LatencyMonitor::new(5);
         for (second, millis) in [(71, 20), (72, 50), (73, 10), (75, 200), (76, 30), (77, 80)] {
@@ -216,7 +217,8 @@ mod tests {
         let text = graph(&monitor.events()[0], 1_000 + 700 * 60);
         let lines: Vec<&str> = text.split('\n').collect();
         assert_eq!(lines.iter().map(|line| line.len()).max(), Some(80));
-        // Header and rule; two graphs of four rows, a margin and three label rows (`11h`); the blank line between them; the end.
+        // Header and rule; two graphs, each with four rows, a margin and three label rows (`11h`); a blank line between
+        // them; the final newline.
         assert_eq!(lines.len(), 2 + 8 + 1 + 8 + 1);
         assert_eq!((lines[5], lines[7]), ("_".repeat(80).as_str(), "1".repeat(80).as_str()));
         assert_eq!(

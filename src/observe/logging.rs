@@ -1,4 +1,4 @@
-//! The log: `tracing` events as lines in Redis's form, to standard output or a file.
+//! Logging: writes `tracing` events in Redis's log format to standard output or a file.
 //!
 //! ```text
 //! PID:ROLE DD Mon YYYY HH:MM:SS.mmm LEVEL message
@@ -11,12 +11,12 @@
 //! | `debug!` | verbose | `-` |
 //! | `trace!` | debug | `.` |
 //!
-//! Guarantees
-//! - an event is one `write` to a file opened for appending: lines of several threads do not mix
-//! - a file that was moved or removed (logrotate) is opened anew within a second of writing, without a signal
-//! - a log that cannot be written stops nothing; the lines are counted as lost
+//! Invariants
+//! - Each event is a single `write` in append mode, so lines from different threads do not interleave.
+//! - A file that was moved or removed (logrotate) is reopened within a second of further logging, without a signal.
+//! - A write error never stops the server. The line is counted as lost.
 //!
-//! Knows nothing of what is logged.
+//! Knows nothing about what is logged.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -41,10 +41,10 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::base::sys;
 use crate::config::LogLevel;
 
-/// How often at most the path of the log file is looked at.
+/// The minimum interval between checks whether the log file has been rotated.
 const REOPEN_CHECK: Duration = Duration::from_secs(1);
 
-/// What the process is, as the letter in its log lines says.
+/// The role of the process, shown as a letter in each log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Master,
@@ -88,8 +88,8 @@ static ROLE: AtomicU8 = AtomicU8::new(b'M');
 static LOST_LINES: AtomicU64 = AtomicU64::new(0);
 static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
-/// Sends the events of all threads to `logfile`, or to standard output when that is empty. Once a process, and after
-/// daemonizing, which closes standard output.
+/// Sends the events of all threads to `logfile`, or to standard output if it is empty. Call this once per process, and
+/// after daemonizing, which closes standard output.
 pub fn init(level: LogLevel, logfile: &OsStr) -> Result<(), LogError> {
     let sink = match logfile.is_empty() {
         true => Sink::Stdout,
@@ -102,20 +102,20 @@ pub fn init(level: LogLevel, logfile: &OsStr) -> Result<(), LogError> {
     LEVEL.set(handle).map_err(|_| LogError::AlreadySetUp)
 }
 
-/// Changes the level of the whole process. Without effect before `init`.
+/// Changes the log level of the whole process. Has no effect before `init`.
 pub fn set_level(level: LogLevel) {
     if let Some(handle) = LEVEL.get() {
-        // Fails only when the subscriber is gone, and with it the log.
+        // This fails only if the subscriber is gone, in which case there is no log.
         let _ = handle.reload(filter(level));
     }
 }
 
-/// Changes the role letter of the lines to come.
+/// Changes the role letter for subsequent lines.
 pub fn set_role(role: Role) {
     ROLE.store(role.letter(), Ordering::Relaxed);
 }
 
-/// Lines that could not be written since the start.
+/// Returns the number of lines that could not be written since start-up.
 pub fn lost_lines() -> u64 {
     LOST_LINES.load(Ordering::Relaxed)
 }
@@ -155,7 +155,7 @@ fn mark(level: &Level) -> char {
     }
 }
 
-/// A moment in the time zone of the machine, printed as `21 Nov 2026 00:39:10.983`.
+/// A time in the machine's time zone, printed as `21 Nov 2026 00:39:10.983`.
 struct LocalTime {
     calendar: sys::CalendarTime,
     milliseconds: u32,
@@ -180,7 +180,7 @@ impl fmt::Display for LocalTime {
     }
 }
 
-/// Where lines go.
+/// The destination of log lines.
 enum Sink {
     Stdout,
     File(Mutex<LogFile>),
@@ -195,7 +195,7 @@ impl<'a> MakeWriter<'a> for Sink {
 }
 
 impl Write for &Sink {
-    /// Takes a whole line. It always succeeds: nobody above could do more about a failure than count it.
+    /// Writes a whole line. A failure is counted but not returned, because callers could not handle it.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let written = match self {
             Sink::Stdout => io::stdout().lock().write_all(line).and_then(|()| io::stdout().lock().flush()),
@@ -212,7 +212,7 @@ impl Write for &Sink {
     }
 }
 
-/// A log file that follows its path.
+/// A log file that is reopened after rotation.
 struct LogFile {
     path: PathBuf,
     file: File,
@@ -220,7 +220,7 @@ struct LogFile {
 }
 
 impl LogFile {
-    /// Opens `path`. A relative one is taken from the working directory of this moment, for good.
+    /// Opens `path`. A relative path is resolved once, against the current working directory.
     fn open(path: &Path) -> Result<LogFile, LogError> {
         let failed = |error| LogError::Open { path: path.to_owned(), error };
         let absolute = std::path::absolute(path).map_err(failed)?;
@@ -236,8 +236,8 @@ impl LogFile {
         self.file.write_all(line)
     }
 
-    /// Opens the path anew when another file, or none, is there. When that fails the old file goes on: its lines are at
-    /// least somewhere.
+    /// Reopens the path if it names a different file or none. If that fails, logging continues to the old file so that
+    /// no lines are lost.
     fn follow(&mut self) {
         let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
         let at_path = std::fs::metadata(&self.path).map(identity).ok();
@@ -265,7 +265,7 @@ mod tests {
         folder
     }
 
-    /// A subscriber of our own, so that the test does not depend on who set up the global one.
+    /// Logs through a private subscriber, so that the test does not depend on the global one.
     fn logged(level: LogLevel, log: impl FnOnce(&dyn Fn(LogLevel))) -> String {
         let folder = folder(&format!("logging-{}", level.name()));
         let path = folder.join("log");

@@ -1,16 +1,16 @@
-//! LOLWUT: columns of basalt, each carrying its own load.
+//! LOLWUT: draws basalt columns as ASCII art.
 
 use crate::commands::Outcome;
 use crate::commands::options::int;
 use crate::resp::{Args, Writer};
 
-/// Columns side by side; with their gaps they stay within 66 characters.
+/// The number of columns. Including gaps, they fit in 66 characters.
 const COLUMNS: usize = 13;
 const MAX_HEIGHT: usize = 7;
 const GROUND: usize = 5 * COLUMNS + 1;
 
-/// LOLWUT [VERSION n] [...]: the picture is the same for every version. As in Redis, the pictures of versions 5 and 6 take three and two
-/// numbers, and what else is given is ignored. `seed` decides the heights.
+/// Implements `LOLWUT [VERSION n] [...]`. Every version draws the same picture. As in Redis, versions 5 and 6 take
+/// three and two numbers, and other arguments are ignored. `seed` determines the column heights.
 pub fn lolwut(out: &mut Writer<'_>, args: &Args<'_>, seed: u64) -> Outcome {
     if args.len() >= 3 && args.is(1, "version") {
         let numbers = match int(args.get(2))? {
@@ -26,11 +26,11 @@ pub fn lolwut(out: &mut Writer<'_>, args: &Args<'_>, seed: u64) -> Outcome {
     Ok(())
 }
 
-/// Always the same number of lines, and of characters a line up to trailing blanks.
+/// Draws the picture. Its size is constant, apart from trailing spaces.
 fn picture(seed: u64) -> String {
     let heights = heights(seed);
     let mut text = String::new();
-    // A column is its top, a rim below it, then shaft: a column of height 1 is only these two lines.
+    // A column is a top, a rim and a shaft. A column of height 1 has only the top and the rim.
     for line in (0..MAX_HEIGHT + 2).rev() {
         let cells = heights.map(|height| match (height + 1).checked_sub(line) {
             Some(0) => "  __ ",
@@ -48,12 +48,12 @@ fn picture(seed: u64) -> String {
     text
 }
 
-/// Heights from 1 to [`MAX_HEIGHT`], neighbours at most two apart, as in the real thing.
+/// Generates heights from 1 to [`MAX_HEIGHT`]. Neighbours differ by at most two, like real basalt columns.
 fn heights(seed: u64) -> [usize; COLUMNS] {
     let mut state = seed;
     let mut height = MAX_HEIGHT / 2 + 1;
     std::array::from_fn(|_| {
-        // SplitMix64: any seed gives a good sequence, 0 too.
+        // SplitMix64 gives a good sequence for any seed, including 0.
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut random = state;
         random = (random ^ (random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

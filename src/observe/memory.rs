@@ -1,49 +1,50 @@
-//! Memory figures of the node, and the MEMORY replies made of them.
+//! The node's memory statistics, and the MEMORY replies built from them.
 //!
-//! What is measured is a field of [`MemoryInfo`]; what follows from the measurements (dataset, ratios, percentages) is computed
-//! here, so INFO and MEMORY STATS cannot disagree.
+//! [`MemoryInfo`] stores only measurements. Derived values (dataset size, ratios, percentages) are computed here, so
+//! INFO and MEMORY STATS cannot disagree.
 
 use super::info::bytes_to_human;
 use crate::resp::Writer;
 use crate::script::Figures;
 
-/// Below this much memory in use, ratios say nothing and MEMORY DOCTOR gives no verdict.
+/// The memory use below which ratios are meaningless and MEMORY DOCTOR gives no verdict.
 const DOCTOR_MIN_BYTES: u64 = 5 << 20;
-/// A ratio is reported only when it stands for at least this many bytes.
+/// A high ratio is reported only if it wastes more than this many bytes.
 const DOCTOR_MIN_WASTE_BYTES: i64 = 10 << 20;
 const DOCTOR_CLIENT_BYTES: u64 = 200 << 10;
 const DOCTOR_REPLICA_BYTES: u64 = 10 << 20;
 
-/// Memory of one database's tables over all cores.
+/// The memory of one database's tables, summed over all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DbOverhead {
     pub db: usize,
     /// Directories, segments and entry headers.
     pub table_bytes: u64,
-    /// What only keys with an expiry need.
+    /// The extra memory for keys with an expiry.
     pub expires_bytes: u64,
 }
 
-/// The measured figures, summed over the cores. Bytes, unless named otherwise.
+/// Memory measurements, summed over all shards. Values are in bytes unless the name says otherwise.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MemoryInfo {
     pub used: u64,
     /// Resident set of the process.
     pub rss: u64,
     pub peak: u64,
-    /// In use when the node began to serve.
+    /// The memory in use when the node started serving.
     pub startup: u64,
-    /// Obtained by the program from the allocator, held by the allocator in pages in use, resident.
+    /// The memory that the program has allocated. `allocator_active` is the size of the allocator's pages in use, and
+    /// `allocator_resident` its resident memory.
     pub allocator_allocated: u64,
     pub allocator_active: u64,
     pub allocator_resident: u64,
     pub total_system: u64,
     pub maxmemory: u64,
-    /// As `maxmemory-policy` names it.
+    /// The value of `maxmemory-policy`.
     pub maxmemory_policy: &'static str,
-    /// Name and version.
+    /// The allocator's name and version.
     pub allocator: &'static str,
-    /// Replica buffers and the like, which eviction could not free.
+    /// Memory that eviction cannot free, such as replica buffers.
     pub not_counted_for_evict: u64,
     pub replication_backlog: u64,
     pub replication_buffers: u64,
@@ -53,20 +54,20 @@ pub struct MemoryInfo {
     pub cluster_slot_import: u64,
     pub cluster_slot_export: u64,
     pub aof_buffer: u64,
-    /// The Lua interpreters of all cores, which scripts and functions share.
+    /// The memory of all shards' Lua interpreters, which scripts and functions share.
     pub lua: u64,
     pub scripts: Figures,
     pub lazyfree_pending_objects: u64,
     pub lazyfreed_objects: u64,
     pub keys: u64,
-    /// Of databases that have keys.
+    /// The overhead of each non-empty database.
     pub databases: Vec<DbOverhead>,
-    /// How many clients and replicas `clients_*` are spread over.
+    /// The number of clients that `clients_normal` covers. `replicas` is the count for `clients_replicas`.
     pub clients: u64,
     pub replicas: u64,
 }
 
-/// `a / b`, and what to say when there is nothing to compare.
+/// Returns `a / b`, or 0 if `b` is 0.
 fn ratio(a: u64, b: u64) -> f64 {
     if b == 0 { 0.0 } else { a as f64 / b as f64 }
 }
@@ -76,7 +77,7 @@ fn difference(a: u64, b: u64) -> i64 {
 }
 
 impl MemoryInfo {
-    /// All that is not keys and values.
+    /// Returns the memory used for anything other than keys and values.
     pub fn overhead(&self) -> u64 {
         let tables: u64 = self.databases.iter().map(|db| db.table_bytes + db.expires_bytes).sum();
         self.startup
@@ -94,7 +95,7 @@ impl MemoryInfo {
         self.used.saturating_sub(self.overhead())
     }
 
-    /// In use beyond what the empty node needs; at least 1.
+    /// Returns the memory in use beyond that of an empty node, at least 1.
     fn net_usage(&self) -> u64 {
         self.used.saturating_sub(self.startup).max(1)
     }
@@ -103,7 +104,7 @@ impl MemoryInfo {
         100.0 * ratio(self.dataset(), self.net_usage())
     }
 
-    /// The peak is measured now and then, so the present may be above it.
+    /// Returns the peak including current use, which may exceed the periodically sampled `peak`.
     pub fn peak_so_far(&self) -> u64 {
         self.peak.max(self.used)
     }
@@ -139,7 +140,7 @@ impl MemoryInfo {
     }
 }
 
-/// MEMORY STATS.
+/// Writes the reply to MEMORY STATS.
 pub fn write_stats(out: &mut Writer<'_>, memory: &MemoryInfo) {
     out.map(27 + memory.databases.len());
     write_parts(out, memory);
@@ -148,7 +149,7 @@ pub fn write_stats(out: &mut Writer<'_>, memory: &MemoryInfo) {
         out.map(3);
         write_int(out, "overhead.hashtable.main", db.table_bytes as i64);
         write_int(out, "overhead.hashtable.expires", db.expires_bytes as i64);
-        // A slot's keys are in a table of their own here, so there is no such index.
+        // Each slot has its own table, so Basalt needs no slot-to-keys index.
         write_int(out, "overhead.hashtable.slot-to-keys", 0);
     }
     write_int(out, "overhead.total", memory.overhead() as i64);
@@ -199,7 +200,8 @@ fn write_ratio(out: &mut Writer<'_>, ratio_name: &str, bytes_name: &str, (ratio,
     write_int(out, bytes_name, bytes);
 }
 
-/// MEMORY DOCTOR: what looks wrong, and what to do about it. The checks and their thresholds are Redis's, the words our own.
+/// Builds the MEMORY DOCTOR report of problems and remedies. The checks and thresholds are Redis's; the wording is
+/// Basalt's.
 pub fn doctor(memory: &MemoryInfo) -> String {
     if memory.used < DOCTOR_MIN_BYTES {
         return "This node holds too little data for a verdict on its memory. Ask again once it is in use.\n".into();
@@ -272,16 +274,17 @@ fn findings(memory: &MemoryInfo) -> Vec<String> {
     found
 }
 
-/// What one thread's allocator counters say.
+/// One thread's allocation counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ThreadAllocations {
-    /// `thread0`, ...: in the order in which they first allocated.
+    /// The thread's label (`thread0`, ...), numbered in order of first allocation.
     pub thread: String,
-    /// Allocated less freed by this thread; negative when it frees what others allocated.
+    /// Bytes allocated minus bytes freed by this thread. It can be negative if the thread frees other threads'
+    /// allocations.
     pub net_bytes: i64,
 }
 
-/// MEMORY MALLOC-STATS.
+/// Builds the reply to MEMORY MALLOC-STATS.
 pub fn malloc_stats(memory: &MemoryInfo, threads: &[ThreadAllocations]) -> String {
     let mut text = format!(
         "allocator: {}\nallocated: {}\nactive: {}\nresident: {}\n",
@@ -298,7 +301,7 @@ mod tests {
     use super::*;
     use crate::resp::{Proto, written};
 
-    /// A node with 100 MB in use, nothing amiss.
+    /// A healthy node with 100 MB in use.
     fn healthy() -> MemoryInfo {
         MemoryInfo {
             used: 100 << 20,

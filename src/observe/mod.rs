@@ -1,10 +1,11 @@
-//! What the node tells about itself: INFO, SLOWLOG and COMMANDLOG, HOTKEYS, LATENCY, MEMORY, MONITOR, DEBUG DIGEST, CLUSTER's view of the cores; and what
-//! an operator sees of the process: its log, and its life as a daemon.
+//! Observability: INFO, SLOWLOG, COMMANDLOG, HOTKEYS, LATENCY, MEMORY, MONITOR, DEBUG DIGEST and the CLUSTER view of
+//! the shards, plus logging and running as a daemon.
 //!
-//! Guarantee: each core counts into an instance of its own, so counting is plain arithmetic without atomics; what a command
-//! shows is the merge of all cores' instances, made by pure functions. Field names, reply shapes and error texts are Redis's.
+//! Each shard has its own counters, so counting needs no atomics. Commands report a merge of all shards' counters,
+//! computed by pure functions. Field names, reply formats and error texts match Redis.
 //!
-//! Knows counters, samples and reply writers; never connections, sockets, clocks or other cores: time comes in as an argument.
+//! The statistics modules know about counters, samples and reply writers, but not about connections, sockets, clocks or
+//! other shards. Time is passed in as an argument.
 
 pub mod cluster_view;
 pub mod commandlog;

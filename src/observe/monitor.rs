@@ -1,4 +1,4 @@
-//! MONITOR's lines.
+//! Formats the lines that MONITOR sends.
 
 use std::io::Write;
 
@@ -16,7 +16,7 @@ pub enum Source<'a> {
     Script,
 }
 
-/// Whether monitors see a command of these flags: all but administrative ones and those marked.
+/// Returns whether MONITOR shows a command with these flags. Commands flagged `ADMIN` or `SKIP_MONITOR` are hidden.
 pub fn is_shown(flags: Flags) -> bool {
     !flags.has(Flags::ADMIN) && !flags.has(Flags::SKIP_MONITOR)
 }
@@ -49,7 +49,7 @@ mod tests {
         String::from_utf8(line).unwrap()
     }
 
-    /// Lines of redis-server 7.0.15.
+    /// The expected lines come from redis-server 7.0.15.
     #[test]
     fn lines_are_those_of_redis() {
         let tcp = Source::Tcp("127.0.0.1:49718");

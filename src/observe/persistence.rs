@@ -1,23 +1,23 @@
-//! The state of persistence as the replication executor reports it: plain data for INFO.
+//! The persistence status that the control executor reports for INFO.
 
-/// How it stands with snapshots and the append-only file.
+/// The status of snapshots and the append-only file.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
-    /// For how many seconds a snapshot is being saved.
+    /// The seconds since the running snapshot started, if there is one.
     pub saving_s: Option<u64>,
-    /// How the last one went, and how many seconds it took.
+    /// Whether the last snapshot succeeded, and its duration in seconds.
     pub last_save: Option<(bool, u64)>,
     pub saves: u64,
-    /// For how many seconds the append-only file is being written anew.
+    /// The seconds since the running AOF rewrite started, if there is one.
     pub rewriting_s: Option<u64>,
     pub rewrite_is_scheduled: bool,
     pub last_rewrite: Option<(bool, u64)>,
     pub rewrites: u64,
-    /// Since the last one that went well.
+    /// The number of consecutive failed rewrites.
     pub rewrite_failures: u64,
-    /// Syncs for which writers had to wait.
+    /// The number of fsyncs that delayed writers.
     pub delayed_syncs: u64,
-    /// While there is an append-only file.
+    /// The status of the append-only file, if it is enabled.
     pub log: Option<LogFigures>,
     pub keys_loaded: u64,
     pub keys_expired: u64,
@@ -28,7 +28,7 @@ pub struct LogFigures {
     pub is_well: bool,
     pub bytes: u64,
     pub base_bytes: u64,
-    /// Written by clients and not in the file yet.
+    /// The bytes of client writes that are not in the file yet.
     pub waiting_bytes: u64,
     pub is_syncing: bool,
 }

@@ -1,41 +1,41 @@
-//! The state of replication as its executor reports it: plain data for INFO, ROLE, CLIENT LIST and WAIT.
+//! The replication status that the control executor reports for INFO, ROLE, CLIENT LIST and WAIT.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The state of the whole.
+/// The node's overall replication status.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// `None` on a primary.
+    /// The link to the primary, or `None` on a primary.
     pub link: Option<LinkStatus>,
     pub replicas: Vec<ReplicaStatus>,
     pub failover: Failover,
-    /// The replication ID, and the one that was before a promotion with the first offset that it does not reach.
+    /// The replication ID. `second_id` is the ID from before a promotion, with the first offset that it does not cover.
     pub id: String,
     pub second_id: Option<(String, u64)>,
-    /// Bytes of the stream so far; on a replica those that are applied.
+    /// The replication offset in bytes. On a replica, it counts only applied bytes.
     pub offset: u64,
     pub backlog: Option<BacklogStatus>,
     pub counters: Counters,
-    /// Loading a snapshot at this moment.
+    /// The progress of the snapshot being loaded, if any.
     pub loading: Option<LoadingStatus>,
-    /// Memory of stream that replicas have not taken beyond the backlog, in bytes.
+    /// The bytes of the replication stream buffered for replicas beyond the backlog.
     pub replicas_bytes: usize,
-    /// Connections of the cluster bus, and the bytes that wait to be sent on them.
+    /// The number of cluster bus connections. `bus_bytes` is the data waiting to be sent on them.
     pub bus_links: usize,
     pub bus_bytes: usize,
-    /// What slot migrations have received and not run, and what they have still to send.
+    /// The bytes that slot migrations have received but not applied. `slot_export_bytes` counts those still to be sent.
     pub slot_import_bytes: usize,
     pub slot_export_bytes: usize,
-    /// The node's files.
+    /// The persistence status.
     pub files: super::persistence::Figures,
-    /// While a shutdown waits for replicas: how long it still may.
+    /// The time left while a shutdown waits for replicas.
     pub shutdown_in: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BacklogStatus {
-    /// `repl-backlog-size`, and the bytes it takes.
+    /// The configured `repl-backlog-size`. `bytes` is the memory actually used.
     pub size: u64,
     pub bytes: usize,
     pub first_offset: u64,
@@ -47,14 +47,14 @@ pub struct Counters {
     pub sync_full: u64,
     pub sync_partial_ok: u64,
     pub sync_partial_err: u64,
-    /// Bytes from a primary, and to replicas.
+    /// The bytes received from a primary. `output_bytes` counts those sent to replicas.
     pub input_bytes: u64,
     pub output_bytes: u64,
-    /// Replicas that were closed for their output buffer.
+    /// The number of replicas disconnected for exceeding their output buffer limit.
     pub output_limit_disconnections: u64,
-    /// Commands of the primary that failed here.
+    /// The number of replicated commands that failed on this node.
     pub unexpected_errors: u64,
-    /// The present rates of both kinds of bytes, a second.
+    /// The current input rate in bytes per second. `output_rate` has the same unit.
     pub input_rate: u64,
     pub output_rate: u64,
 }
@@ -68,7 +68,7 @@ pub enum Failover {
 }
 
 impl Failover {
-    /// INFO's word.
+    /// Returns the name used in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Failover::None => "no-failover",
@@ -78,15 +78,15 @@ impl Failover {
     }
 }
 
-/// The link to a primary, as ROLE names its states.
+/// The state of the link to a primary, as ROLE reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkState {
-    /// To be connected.
+    /// Waiting to connect.
     #[default]
     Connect,
     Connecting,
     Handshake,
-    /// Taking a snapshot.
+    /// Receiving a snapshot.
     Sync,
     Connected,
 }
@@ -108,7 +108,7 @@ impl LinkState {
 pub enum SyncRefusal {
     /// The primary has restarted without its data. A failover should replace it.
     EmptyPrimary,
-    /// That primary has taken writes for so long that an operator has to choose between the two data sets.
+    /// The restarted primary has accepted writes for so long that an operator must choose between the two data sets.
     Diverged,
 }
 
@@ -117,16 +117,17 @@ pub struct LinkStatus {
     pub host: String,
     pub port: u16,
     pub state: LinkState,
-    /// Why the primary could not be followed any further, until a full synchronisation has got past that.
+    /// The reason why replication could not continue. A successful full sync clears it.
     pub refused: Option<String>,
     pub sync_refusal: Option<SyncRefusal>,
-    /// Seconds since anything came from it; -1 while there is no link.
+    /// The seconds since data was last received from the primary, or -1 without a link.
     pub last_io_s: i64,
-    /// While a snapshot comes: its size (-1 if not known), what has come, and the seconds since the last of it.
+    /// During a snapshot transfer: the total size (-1 if unknown), the bytes received, and the seconds since the last
+    /// data.
     pub sync: Option<(i64, u64, i64)>,
-    /// Seconds since the link went down; -1 if it never was up.
+    /// The seconds since the link went down, or -1 if it has never been up.
     pub down_since_s: i64,
-    /// Bytes of the stream that have been read, applied or not.
+    /// The stream offset that has been read, whether or not it is applied.
     pub read_offset: u64,
     pub applied_offset: u64,
     pub client_id: u64,
@@ -138,14 +139,14 @@ pub struct LinkStatus {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// It waits for a snapshot to begin.
+    /// Waiting for a snapshot to start.
     Waiting,
     Sending,
     Online,
 }
 
 impl ReplicaState {
-    /// INFO's word.
+    /// Returns the name used in INFO.
     pub fn name(self) -> &'static str {
         match self {
             ReplicaState::Waiting => "wait_bgsave",
@@ -158,34 +159,34 @@ impl ReplicaState {
 #[derive(Clone, Debug)]
 pub struct ReplicaStatus {
     pub client_id: u64,
-    /// As it announced itself, or where it comes from.
+    /// The replica's announced address, or else the source address of its connection.
     pub ip: String,
     pub port: u16,
     pub state: ReplicaState,
-    /// What it has acknowledged.
+    /// The offset that the replica has acknowledged.
     pub offset: u64,
-    /// Seconds since its last acknowledgement.
+    /// The seconds since the replica's last acknowledgement.
     pub lag_s: u64,
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
     pub name: String,
-    /// The user that it has logged in as.
+    /// The ACL user that the replica authenticated as.
     pub user: Option<String>,
     pub fd: i32,
     pub connected_ms: u64,
     pub active_ms: u64,
-    /// Stream that waits for it, in bytes.
+    /// The bytes of the stream waiting to be sent to the replica.
     pub output_bytes: u64,
-    /// What has been sent to it, snapshots included.
+    /// The total bytes sent to the replica, including snapshots.
     pub sent_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadingStatus {
-    /// Old data is served meanwhile.
+    /// Whether the old data is served during the load.
     pub is_async: bool,
     pub started_ms: u64,
-    /// 0 if not known.
+    /// The size of the snapshot, or 0 if unknown.
     pub total_bytes: u64,
     pub loaded_bytes: u64,
 }

@@ -1,11 +1,12 @@
-//! INFO's section on replication, and the part of the section on persistence that is about loading. Fields and their order are Redis's.
+//! Formats INFO's replication section and the `loading_*` fields of its persistence section. Fields and their order
+//! match Redis.
 
 use std::fmt::Write;
 
 use super::info::ReplicationInfo;
 use crate::observe::replication::{LinkState, LinkStatus, LoadingStatus, ReplicaState, Status, SyncRefusal};
 
-/// Of a node that never had another.
+/// The `master_replid2` of a node that has no previous replication ID.
 const NO_ID: &str = "0000000000000000000000000000000000000000";
 
 /// Appends `name:value` lines. Writing to a `String` cannot fail, so the results are dropped.
@@ -58,7 +59,7 @@ const EMPTY_PRIMARY_ADVICE: &str = "the primary restarted without its data; prom
 
 fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status, link: &LinkStatus) {
     let is_up = link.state == LinkState::Connected;
-    // Without a link the node stands where the last one has left it.
+    // Without a link, the node stays at the offset that the last link reached.
     let applied = link.applied_offset.max(status.offset);
     lines!(text,
         "master_host": link.host;
@@ -70,7 +71,7 @@ fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status,
         "slave_repl_offset": applied;
     );
     if let Some((total, read, idle_s)) = link.sync {
-        // A snapshot that ends with a mark does not say how long it is.
+        // A snapshot that ends with an EOF marker has no known length.
         let total = total.max(0);
         lines!(text,
             "master_sync_total_bytes": total;
@@ -88,7 +89,7 @@ fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status,
         lines!(text, "master_sync_refused": "empty-primary";);
     }
     if let Some(reason) = link.refused.as_deref().or(link.sync_refusal.map(|_| EMPTY_PRIMARY_ADVICE)) {
-        // Not of Redis, which goes on with other data.
+        // A Basalt extension. Redis has no such state, because it continues with diverged data.
         lines!(text, "master_link_refused": reason;);
     }
     lines!(text,
@@ -102,14 +103,14 @@ fn percent(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 * 100.0 }
 }
 
-/// The lines on the load that is under way; `now_ms` is Unix time.
+/// Appends the fields for a load in progress. `now_ms` is Unix time.
 pub fn loading(text: &mut String, loading: &LoadingStatus, now_ms: u64) {
     let (total, loaded) = (loading.total_bytes, loading.loaded_bytes);
     let elapsed_s = (now_ms.saturating_sub(loading.started_ms)) / 1000;
     let eta_s = match elapsed_s {
-        // Too early to tell.
+        // Too early for an estimate.
         0 => 1,
-        // As Redis, which counts with a byte more than none left where the size is not known.
+        // If the size is unknown, assume that one byte is left, as Redis does.
         _ if total == 0 => elapsed_s / (loaded + 1),
         _ => elapsed_s.saturating_mul(total.saturating_sub(loaded)) / (loaded + 1),
     };
@@ -165,7 +166,7 @@ mod tests {
         }
     }
 
-    /// INFO replication of redis-server 7.0.15, its own ID replaced.
+    /// Expected output from redis-server 7.0.15, with its replication ID replaced.
     #[test]
     fn a_lone_primary() {
         let text = shown(&info(Status { id: "b".repeat(40), ..Status::default() }));
@@ -200,7 +201,7 @@ mod tests {
         ), "{text}");
     }
 
-    /// The names of INFO replication of redis-server 7.0.15, in its order.
+    /// The field names and their order come from redis-server 7.0.15.
     #[test]
     fn a_replica() {
         let link = LinkStatus {

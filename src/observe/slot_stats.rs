@@ -1,6 +1,7 @@
-//! What commands have cost by hash slot, and the arguments and reply of CLUSTER SLOT-STATS.
+//! CLUSTER SLOT-STATS: command cost per hash slot, and the command's arguments and reply.
 //!
-//! Each core counts the commands of its own clients, whichever core has run them. A slot's figures are the sum over all cores.
+//! Each shard counts the commands of its own clients, whichever shard executed them. A slot's statistics are the sum
+//! over all shards.
 
 use std::cmp::Reverse;
 use std::ops::{AddAssign, Range};
@@ -26,7 +27,7 @@ impl AddAssign for Usage {
     }
 }
 
-/// One core's counters by slot; none while `cluster-slot-stats-enabled` is off.
+/// One shard's counters, indexed by slot. Empty while `cluster-slot-stats-enabled` is off.
 #[derive(Clone, Default)]
 pub struct SlotStats(Vec<Usage>);
 
@@ -65,7 +66,7 @@ pub struct Row {
 
 type Measure = fn(&Row) -> u64;
 
-/// All but the first need the counters.
+/// The available metrics. All except the first require `cluster-slot-stats-enabled`.
 const METRICS: &[(&str, Measure)] = &[
     ("key-count", |row| row.keys),
     ("cpu-usec", |row| row.usage.nanoseconds / 1000),
@@ -128,7 +129,7 @@ impl Query {
         Ok(Query { order: order.unwrap_or(Order::Descending(measure)), limit: limit.unwrap_or(self.limit), ..self })
     }
 
-    /// `rows` ascend by slot, which stays the order among equals.
+    /// Writes the reply. `rows` must be sorted by slot, and ties keep that order.
     pub fn write(&self, out: &mut Writer<'_>, mut rows: Vec<Row>) {
         match self.order {
             Order::BySlot => {}

@@ -1,33 +1,35 @@
-//! The counters of one core, and what they add up to over all cores.
+//! Per-shard statistics counters, and how they are merged for the whole node.
 //!
 //! Invariants
-//! - only the owning core writes to its [`ShardStats`]; others see clones
-//! - `merge` is associative and commutative up to the order of equal error codes, so cores may be joined in any order
-//! - counting allocates nothing once a command, an error code and a latency range have been seen
+//! - Only the owning shard writes to its [`ShardStats`]. Other shards see clones.
+//! - `merge` is associative and commutative, except for the order of error codes, so shards may be merged in any order.
+//! - Counting allocates only the first time that a command, an error code or a latency range is seen.
 //!
-//! Knows nothing of what the commands are: they are dense indices here, and names are given when text is made.
+//! Commands are only dense indices here. Their names are supplied when the text is rendered.
 
 use super::histogram::Histogram;
 
-/// Distinct error codes that are counted. Scripts can invent codes, so without a bound a client could fill the memory.
+/// The maximum number of distinct error codes. Scripts can invent codes, so without a limit a client could exhaust
+/// memory.
 pub const MAX_ERROR_CODES: usize = 128;
-/// What INFO shows instead of the codes once there were more than [`MAX_ERROR_CODES`], until CONFIG RESETSTAT (as Redis 7.4).
+/// The entry that replaces all error codes in INFO once there are more than [`MAX_ERROR_CODES`], until CONFIG
+/// RESETSTAT. Redis 7.4 does the same.
 pub const ERRORSTATS_DISABLED: &str = "ERRORSTATS_DISABLED";
-/// An error code is looked for in this many bytes of a reply; a longer first word counts as `ERR`.
+/// The number of bytes of a reply that are searched for an error code. A longer first word counts as `ERR`.
 const MAX_ERROR_CODE_BYTES: usize = 31;
-/// Samples over which the per-second figures are averaged; at 10 a second, 1.6 s.
+/// The number of samples over which rates are averaged. At 10 samples per second, this is 1.6 s.
 pub const RATE_SAMPLES: usize = 16;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Plain counters; each counts from start or from the last CONFIG RESETSTAT.
+        /// Counters since start-up or the last CONFIG RESETSTAT.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct Counters {
             $($(#[$doc])* pub $name: u64,)*
         }
 
         impl Counters {
-            /// Adds the counters of another core.
+            /// Adds the counters of another shard.
             pub fn merge(&mut self, other: &Counters) {
                 $(self.$name += other.$name;)*
             }
@@ -37,7 +39,7 @@ macro_rules! counters {
 
 counters! {
     connections_received,
-    /// Over `maxclients`, or refused in protected mode.
+    /// Connections rejected by `maxclients` or protected mode.
     connections_rejected,
     commands_processed,
     net_input_bytes,
@@ -47,9 +49,9 @@ counters! {
     keyspace_hits,
     keyspace_misses,
     expired_keys,
-    /// Fields of hashes, with a time of their own.
+    /// Hash fields deleted by their own expiry.
     expired_fields,
-    /// Expiry cycles that ended because their time was used up.
+    /// Expiry cycles that stopped at their time limit.
     expired_time_cap_reached,
     expire_cycle_nanos,
     evicted_keys,
@@ -71,78 +73,82 @@ counters! {
     channel_denied,
     certificate_denied,
     database_denied,
-    /// Ticks of the reactor, and the time they took.
+    /// Iterations of the event loop. `tick_nanos` is their total duration.
     ticks,
     tick_nanos,
     /// The part of `tick_nanos` spent in commands.
     command_nanos,
-    /// The parts of `commands_processed` and `command_nanos` that scripts have called.
+    /// Commands called by scripts, also included in `commands_processed`. `nested_nanos` is their part of
+    /// `command_nanos`.
     nested_commands,
     nested_nanos,
-    /// Commands with keys in several slots, blocks and scripts: on several cores each of them stops its pipeline.
+    /// Multi-slot commands, MULTI blocks and scripts. With several shards, each of them stalls its client's pipeline.
     coordinated_commands,
-    /// Commands sent to the core that owns their keys, and commands executed for another core.
+    /// Commands forwarded to the shard that owns their keys. `remote_commands_executed` counts those run for another
+    /// shard.
     remote_commands_sent,
     remote_commands_executed,
-    /// Connections that came from another core, and moves away from this one that were called off.
+    /// Connections moved here from another shard. `connection_moves_cancelled` counts cancelled moves away from this
+    /// shard.
     connections_moved_in,
     connection_moves_cancelled,
     /// Time slices given to heavy clients that had to wait.
     heavy_slices,
-    /// Of snapshots: segments that were written down by the walk, keys before it as they were about to change, and bytes of records.
+    /// Segments written by the snapshot's table walk. `snapshot_forced_keys` counts keys written early because they
+    /// were about to change, and `snapshot_bytes` the record bytes.
     snapshot_walked_segments,
     snapshot_forced_keys,
     snapshot_bytes,
-    /// Messages between cores, of any kind, and the batches they travelled in.
+    /// Cross-shard messages of any kind. `batches_sent` counts the batches that carried them.
     messages_sent,
     batches_sent,
-    /// Of clients of this core: commands and MULTI blocks over several cores, and what took locks otherwise.
+    /// Transactions of this shard's clients: multi-shard commands and MULTI blocks, and anything else that took locks.
     transactions,
-    /// Cores that could not give their keys at once.
+    /// Check-out attempts that a shard refused because its keys were not immediately available.
     transactions_refused,
-    /// Times that a script has asked other cores for keys that it had not declared.
+    /// Times that a script fetched undeclared keys from other shards.
     script_fetches,
-    /// Scripts that were undone, to run again under the whole-node lock.
+    /// Scripts that were rolled back and rerun under the whole-node lock.
     scripts_restarted,
-    /// Cores that were asked to wait until they could.
+    /// Check-out requests that asked a shard to wait until its keys were available.
     transactions_waited,
-    /// Requests of any kind that waited for a lock of this core.
+    /// Requests of any kind that waited for a lock on this shard.
     lock_waits,
-    /// Times that this core has got other slots, and keys that came with them.
+    /// Times that this shard's slots changed. `keys_moved_in` counts the keys that it received with them.
     slot_moves,
     keys_moved_in,
-    /// Batches of writes that this core has given to the journal, and their bytes.
+    /// Batches of writes that this shard sent to the journal. `journal_bytes` is their total size.
     journal_batches,
     journal_bytes,
     /// Calls of `io_uring_enter` or `epoll_wait`.
     ring_enters,
-    /// Times this core slept in its ring, and wake-ups it sent to sleeping cores.
+    /// Times that this shard's executor slept waiting for I/O. `wakeups_sent` counts its wake-ups of other executors.
     parks,
     wakeups_sent,
 }
 
-/// How a call ended.
+/// The outcome of a command call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CallResult {
     #[default]
     Ok,
-    /// It answered with an error.
+    /// The command replied with an error.
     Failed,
-    /// It was not executed: see [`CommandStats::rejected_calls`].
+    /// The command was not executed. See [`CommandStats::rejected_calls`].
     Rejected,
 }
 
-/// What one command did.
+/// The statistics of one command.
 #[derive(Clone, Debug, Default)]
 pub struct CommandStats {
-    /// Executed, failed ones included.
+    /// Executed calls, including failed ones.
     pub calls: u64,
-    /// Time all calls took. Kept in nanoseconds: many a call takes less than a microsecond.
+    /// The total execution time, in nanoseconds because many calls take less than a microsecond.
     pub nanos: u64,
-    /// Not executed: wrong arity, no permission, out of memory.
+    /// Calls rejected before execution: wrong arity, no permission, or out of memory.
     pub rejected_calls: u64,
     pub failed_calls: u64,
-    /// Empty while `latency-tracking` is off.
+    /// The latency histogram. Empty while `latency-tracking` is off.
     pub latency: Histogram,
 }
 
@@ -182,7 +188,7 @@ pub struct ErrorCounts {
 }
 
 impl ErrorCounts {
-    /// Counts an error reply; `message` without its leading `-`.
+    /// Counts an error reply. `message` excludes the leading `-`.
     pub fn record(&mut self, message: &[u8]) {
         self.add(error_code(message), 1);
     }
@@ -214,7 +220,7 @@ impl ErrorCounts {
         }
     }
 
-    /// Codes and counts, by code.
+    /// Returns the codes and their counts, sorted by code.
     pub fn sorted(&self) -> Vec<(&[u8], u64)> {
         let mut codes: Vec<(&[u8], u64)> = self.codes.iter().map(|(code, count)| (&**code, *count)).collect();
         codes.sort_unstable();
@@ -222,7 +228,7 @@ impl ErrorCounts {
     }
 }
 
-/// The first word of an error reply; `ERR` when there is none or it is too long to be one.
+/// Returns the first word of an error reply, or `ERR` if it is missing or too long to be a code.
 fn error_code(message: &[u8]) -> &[u8] {
     match message.iter().take(MAX_ERROR_CODE_BYTES).position(|byte| *byte == b' ') {
         Some(end) => &message[..end],
@@ -239,7 +245,7 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Takes a sample of the counter; `now_us` on any steady clock.
+    /// Samples the counter. `now_us` may come from any monotonic clock.
     pub fn sample(&mut self, now_us: u64, value: u64) {
         if let Some((then_us, before)) = self.last {
             let elapsed_us = now_us.saturating_sub(then_us);
@@ -256,12 +262,12 @@ impl Rate {
     }
 
     fn merge(&mut self, other: &Rate) {
-        // The mean does not depend on the order of the samples, so the cores' positions in the ring need not agree.
+        // The mean does not depend on sample order, so the shards' ring positions need not match.
         self.samples.iter_mut().zip(&other.samples).for_each(|(mine, theirs)| *mine += theirs);
     }
 }
 
-/// The per-second figures of INFO.
+/// The per-second rates reported by INFO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     pub commands: Rate,
@@ -278,20 +284,21 @@ impl Rates {
     }
 }
 
-/// All that one core counts.
+/// All statistics of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct ShardStats {
     pub counters: Counters,
     pub errors: ErrorCounts,
     pub rates: Rates,
     pub latency_tracking: LatencyTracking,
-    /// Empty until a command is counted, so that an inactive shard does without. Then `command_count` long.
+    /// The statistics per command: `command_count` entries, or empty until the first command so that an inactive shard
+    /// saves the memory.
     commands: Vec<CommandStats>,
     command_count: usize,
 }
 
 impl ShardStats {
-    /// For a table of `commands` commands and subcommands, numbered densely from 0.
+    /// Creates statistics for `commands` commands and subcommands, numbered densely from 0.
     pub fn new(commands: usize) -> ShardStats {
         ShardStats { command_count: commands, ..ShardStats::default() }
     }
@@ -332,13 +339,13 @@ impl ShardStats {
         Self::command(&mut self.commands, self.command_count, command).rejected_calls += 1;
     }
 
-    /// Counts an error reply; `message` without its leading `-`.
+    /// Counts an error reply. `message` excludes the leading `-`.
     pub fn record_error(&mut self, message: &[u8]) {
         self.counters.error_replies += 1;
         self.errors.record(message);
     }
 
-    /// Takes a sample for the per-second figures; to be called about ten times a second.
+    /// Samples the per-second rates. Call this about ten times per second.
     pub fn sample_rates(&mut self, now_us: u64) {
         let (counters, rates) = (&self.counters, &mut self.rates);
         rates.commands.sample(now_us, counters.commands_processed);
@@ -348,12 +355,12 @@ impl ShardStats {
         rates.tick_nanos.sample(now_us, counters.tick_nanos);
     }
 
-    /// By dense command index; empty if nothing was counted or merged.
+    /// Returns the statistics indexed by command ID. The slice is empty if nothing was counted or merged.
     pub fn commands(&self) -> &[CommandStats] {
         &self.commands
     }
 
-    /// Adds what another core counted.
+    /// Adds the statistics of another shard.
     pub fn merge(&mut self, other: &ShardStats) {
         self.counters.merge(&other.counters);
         self.errors.merge(&other.errors);
@@ -366,7 +373,7 @@ impl ShardStats {
         self.commands.iter_mut().zip(&other.commands).for_each(|(mine, theirs)| mine.merge(theirs));
     }
 
-    /// CONFIG RESETSTAT.
+    /// Clears all statistics, for CONFIG RESETSTAT.
     pub fn reset(&mut self) {
         self.counters = Counters::default();
         self.errors = ErrorCounts::default();
@@ -374,7 +381,7 @@ impl ShardStats {
         self.commands.iter_mut().for_each(CommandStats::reset);
     }
 
-    /// CONFIG SET latency-tracking: switching it off forgets the histograms, as in Redis.
+    /// Applies `latency-tracking`. As in Redis, turning it off discards the histograms.
     pub fn set_latency_tracking(&mut self, tracking: LatencyTracking) {
         self.latency_tracking = tracking;
         if tracking == LatencyTracking::Off {

@@ -1,7 +1,8 @@
-//! HOTKEYS: the keys that take the most processor time and network traffic.
+//! HOTKEYS: finds the keys that use the most CPU time and network traffic.
 //!
-//! Each core counts the commands of its own clients, wherever their keys are; the report adds the cores up. As in Redis, the keys of a
-//! command share its cost evenly, equal names in different databases are one key, and commands without keys are not counted.
+//! Each shard counts the commands of its own clients, whichever shard owns their keys, and the report sums over all
+//! shards. As in Redis, a command's cost is split evenly among its keys, equal names in different databases count as
+//! one key, and commands without keys are ignored.
 
 mod options;
 mod summary;
@@ -18,7 +19,7 @@ use crate::resp::{Args, Writer};
 use crate::slots::{self, SLOTS};
 use crate::types::dice::Dice;
 
-/// A reading of the wall clock and of the process's processor time.
+/// A reading of the wall clock and of the process's CPU time.
 #[derive(Clone, Copy)]
 pub struct Times {
     pub unix_ms: u64,
@@ -28,7 +29,7 @@ pub struct Times {
 #[derive(Clone, Copy, Default)]
 pub struct Cost {
     pub nanoseconds: u64,
-    /// Of request and reply.
+    /// The size of the request plus the reply.
     pub bytes: u64,
 }
 
@@ -38,16 +39,17 @@ impl Cost {
     }
 }
 
-/// What one core has counted since HOTKEYS START.
+/// One shard's measurements since HOTKEYS START.
 #[derive(Clone)]
 pub struct HotKeys {
     options: Options,
     started: Times,
     stopped: Option<Times>,
-    /// The same on all cores, as keys are added up by hash.
+    /// The key hasher. It is the same on all shards, because their results are merged by hash.
     hasher: RandomState,
     dice: Dice,
-    /// Of all commands, of those in the selected slots, and of the sample of these.
+    /// The total cost of all commands. `selected` covers the selected slots, and `sampled` the sampled commands among
+    /// those.
     all: Cost,
     selected: Cost,
     sampled: Cost,
@@ -71,7 +73,7 @@ impl HotKeys {
         }
     }
 
-    /// The same session for a core that has counted nothing.
+    /// Creates an empty state for another shard in the same HOTKEYS run.
     pub fn for_another_core(&self, seed: u64) -> HotKeys {
         HotKeys { stopped: self.stopped, ..HotKeys::new(self.options.clone(), self.started, self.hasher.clone(), seed) }
     }
@@ -84,7 +86,7 @@ impl HotKeys {
         self.options.is_background
     }
 
-    /// Whether it is still active although its DURATION has passed.
+    /// Returns whether the run is still active although its DURATION has passed.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         self.is_active() && self.options.duration_ms.is_some_and(|duration| now_ms >= self.started.unix_ms + duration)
     }
@@ -93,9 +95,9 @@ impl HotKeys {
         self.stopped.get_or_insert(now);
     }
 
-    /// Counts a command that has run.
+    /// Records an executed command.
     pub fn record(&mut self, command: &Command, args: &Args<'_>, cost: Cost) {
-        // Invalid arguments name no keys, and shard channels are none.
+        // Skip commands with invalid arguments, and shard channels, which are not keys.
         let Ok(keys) = keys::keys(command, args) else { return };
         let count = keys.clone().count() as u64;
         if count == 0 || command.flags.has(Flags::PUBSUB) {
@@ -131,11 +133,11 @@ impl HotKeys {
     }
 }
 
-/// The reply to HOTKEYS GET. `cores` is empty if nothing was started.
-pub fn write_report(out: &mut Writer<'_>, cores: &[HotKeys], now: Times) {
-    let Some(first) = cores.first() else { return out.null() };
+/// Writes the reply to HOTKEYS GET. `shards` is empty if no run was started.
+pub fn write_report(out: &mut Writer<'_>, shards: &[HotKeys], now: Times) {
+    let Some(first) = shards.first() else { return out.null() };
     let options = &first.options;
-    let totals = totals(first, cores, now);
+    let totals = totals(first, shards, now);
     out.array(1);
     out.map(3 + totals.len() + usize::from(options.cpu) + usize::from(options.net));
     out.bulk_str("tracking-active");
@@ -150,18 +152,18 @@ pub fn write_report(out: &mut Writer<'_>, cores: &[HotKeys], now: Times) {
     }
     if options.cpu {
         out.bulk_str("by-cpu-time-us");
-        write_keys(out, &summary::heaviest(cores.iter().map(|core| &core.by_cpu), options.count), 1000);
+        write_keys(out, &summary::heaviest(shards.iter().map(|shard| &shard.by_cpu), options.count), 1000);
     }
     if options.net {
         out.bulk_str("by-net-bytes");
-        write_keys(out, &summary::heaviest(cores.iter().map(|core| &core.by_net), options.count), 1);
+        write_keys(out, &summary::heaviest(shards.iter().map(|shard| &shard.by_net), options.count), 1);
     }
 }
 
-/// The numbers of the report that the options ask for.
-fn totals(first: &HotKeys, cores: &[HotKeys], now: Times) -> Vec<(&'static str, u64)> {
-    let sum = |of: fn(&HotKeys) -> Cost| cores.iter().map(of).fold(Cost::default(), Cost::plus);
-    let (all, selected, sampled) = (sum(|core| core.all), sum(|core| core.selected), sum(|core| core.sampled));
+/// Returns the numeric report fields that apply to the run's options.
+fn totals(first: &HotKeys, shards: &[HotKeys], now: Times) -> Vec<(&'static str, u64)> {
+    let sum = |of: fn(&HotKeys) -> Cost| shards.iter().map(of).fold(Cost::default(), Cost::plus);
+    let (all, selected, sampled) = (sum(|shard| shard.all), sum(|shard| shard.selected), sum(|shard| shard.sampled));
     let (options, start, end) = (&first.options, first.started, first.stopped.unwrap_or(now));
     let selects = options.slots.is_some();
     let samples = selects && options.sample_ratio > 1;
@@ -182,7 +184,7 @@ fn totals(first: &HotKeys, cores: &[HotKeys], now: Times) -> Vec<(&'static str, 
     fields.into_iter().filter(|(is_shown, ..)| *is_shown).map(|(_, name, value)| (name, value)).collect()
 }
 
-/// Ranges as `[first, last]`, single slots as `[slot]`.
+/// Writes ranges as `[first, last]` and single slots as `[slot]`.
 fn write_slots(out: &mut Writer<'_>, slots: Option<&[u16]>) {
     let ranges: Vec<(u16, u16)> = match slots {
         None => vec![(0, SLOTS - 1)],

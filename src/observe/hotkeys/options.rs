@@ -18,14 +18,15 @@ const MAX_SAMPLE_RATIO: usize = i32::MAX as usize;
 pub struct Options {
     pub(super) cpu: bool,
     pub(super) net: bool,
-    /// Keys that are reported for each metric.
+    /// The number of keys to report per metric.
     pub(super) count: usize,
     pub(super) duration_ms: Option<u64>,
-    /// The keys of one in so many commands are counted.
+    /// The sampling ratio: one in n commands has its keys counted.
     pub(super) sample_ratio: usize,
-    /// Sorted; `None` for all.
+    /// The selected slots in ascending order, or `None` for all.
     pub(super) slots: Option<Vec<u16>>,
-    /// Basalt's own, for monitoring tools: the run gives way to any START or RESET, and never replaces an ordinary run's result.
+    /// BACKGROUND, a Basalt extension for monitoring tools. Such a run yields to any START or RESET, and never replaces
+    /// the result of an ordinary run.
     pub is_background: bool,
 }
 
@@ -63,7 +64,8 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns where the other options begin. As in Redis, an unknown metric beside a known one is ignored.
+    /// Parses METRICS and returns the index of the next option. As in Redis, an unknown metric next to a known one is
+    /// ignored.
     fn parse_metrics(&mut self, args: &Args<'_>) -> Result<usize, Error> {
         if args.len() < 4 || !args.is(2, "metrics") {
             return Err(Error::text("ERR METRICS parameter is required"));
@@ -85,7 +87,7 @@ impl Options {
     }
 }
 
-/// A count in argument `at`, and so many slots behind it.
+/// Parses a count at argument `at`, followed by that many slots.
 fn parse_slots(args: &Args<'_>, at: usize) -> Result<Vec<u16>, Error> {
     let count = bounded("SLOTS count", args.get(at), SLOTS.into())?;
     if at + count >= args.len() {

@@ -1,9 +1,11 @@
-//! The heaviest keys of a stream in bounded memory: a weighted Misra-Gries summary that drops its lighter half when it is full.
+//! Finds the heaviest keys of a stream in bounded memory: a weighted Misra-Gries summary that drops its lighter half
+//! when it is full.
 //!
 //! Invariants
-//! - at most [`MAX_KEYS`] keys are counted, each with at most [`MAX_KEY_BYTES`] of its name
-//! - a key's weight is what it got since it last entered: never more than its true weight, and at most `floor` less
-//! - `floor` is at most 2 / [`MAX_KEYS`] of the total weight, so every key with more than that share is present
+//! - At most [`MAX_KEYS`] keys are tracked, and each name is truncated to [`MAX_KEY_BYTES`].
+//! - A key's weight counts from its latest insertion. It never exceeds the true weight, and is at most `floor` below
+//!   it.
+//! - `floor` is at most 2 / [`MAX_KEYS`] of the total weight, so every key with a larger share is present.
 
 use std::cmp::Reverse;
 
@@ -11,24 +13,25 @@ use hashbrown::HashMap;
 
 use crate::observe::commandlog::shortened;
 
-/// Keys that one core counts for one metric. Finds every key that has a thousandth of the weight.
+/// The maximum number of keys tracked per shard and metric. It is enough to find every key with 0.1% of the total
+/// weight.
 pub const MAX_KEYS: usize = 2048;
-/// Bytes kept of a key's name.
+/// The length at which key names are truncated.
 pub const MAX_KEY_BYTES: usize = 512;
 
 #[derive(Clone)]
 struct Counter {
     name: Vec<u8>,
     weight: u64,
-    /// What the key may have got before it entered.
+    /// An upper bound on the weight that the key had before it was inserted.
     missed: u64,
 }
 
 #[derive(Clone, Default)]
 pub struct Summary {
-    /// By the hash of the whole key.
+    /// The counters, keyed by the hash of the untruncated key.
     counters: HashMap<u64, Counter>,
-    /// No absent key has got more than this.
+    /// An upper bound on the weight of any untracked key.
     floor: u64,
 }
 
@@ -53,7 +56,7 @@ impl Summary {
     }
 }
 
-/// The `count` heaviest keys of several summaries together, heaviest first.
+/// Returns the `count` heaviest keys across several summaries, heaviest first.
 pub fn heaviest<'a>(summaries: impl Iterator<Item = &'a Summary>, count: usize) -> Vec<(&'a [u8], u64)> {
     let mut sums: HashMap<u64, (&[u8], u64)> = HashMap::new();
     for (hash, counter) in summaries.flat_map(|summary| &summary.counters) {
