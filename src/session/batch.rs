@@ -1,7 +1,8 @@
-//! Commands of sessions that run later or on another core, and their replies.
+//! Batches of client commands that run later or on another shard, and their replies.
 //!
-//! A [`Batch`] carries the commands that one core has for another in one tick, and comes back with their replies in the same memory: a steady
-//! flow between two cores allocates nothing, and every batch is freed where it was made.
+//! A [`Batch`] carries the commands that one shard sends to another in one tick, and returns with the replies in the
+//! same allocation. Steady traffic between two shards therefore allocates nothing, and every batch is freed by the
+//! shard that created it.
 
 use std::ops::Range;
 
@@ -16,36 +17,36 @@ use crate::resp::{Args, Mark, Out, Proto, Span};
 use crate::runtime::SocketId;
 use crate::transaction::watch::Watched;
 
-/// Where a command comes from.
+/// The client and session settings that a command runs with.
 #[derive(Clone, Copy)]
 pub struct Origin {
-    /// Who waits for the reply.
+    /// The connection that awaits the reply.
     pub socket: SocketId,
-    /// Its place in the connection's reply queue.
+    /// The reply's sequence number in the connection's reply queue.
     pub sequence: u32,
     pub database: u16,
     pub proto: Proto,
-    /// Whether it counts as an access to its keys.
+    /// Whether the command counts as an access to its keys (false under CLIENT NO-TOUCH).
     pub touches: bool,
-    /// Whether the keys it reads are to be remembered.
+    /// Whether the keys that the command reads are tracked for client-side caching.
     pub tracks: bool,
-    /// Whether it comes from this node's primary.
+    /// Whether the command comes from this node's primary.
     pub applied: bool,
-    /// Whether commands of light clients may overtake it.
+    /// Whether the client is heavy, so that commands of light clients may overtake this one.
     pub heavy: bool,
     pub routing: Routing,
 }
 
-/// One command on its way to the core that owns its keys.
+/// A command sent to the shard that owns its keys.
 #[derive(Clone, Copy)]
 pub struct Request {
     pub origin: Origin,
     pub command: CommandId,
-    /// The slot of its key, if it has one and whoever sent it knew it.
+    /// The slot of the command's key, if it has a key and the sender knew the slot.
     pub slot: Option<u16>,
-    /// The hash of that key, once the core that executes it has looked.
+    /// The hash of the command's key, once the executing shard has computed it.
     pub hash: Option<KeyHash>,
-    /// Its bytes are the request as its client sent it.
+    /// Whether the stored bytes are the original RESP frame from the client.
     framed: bool,
     first_byte: usize,
     bytes: u32,
@@ -54,36 +55,36 @@ pub struct Request {
     first_big: usize,
 }
 
-/// How a request went.
+/// The result of executing a request.
 #[derive(Clone, Copy, Default)]
 pub struct Response {
-    /// Where its reply ends in `replies`; it begins where the one before ends.
+    /// The end of the reply in `replies`. It starts at the end of the previous reply.
     pub end: Mark,
     pub nanoseconds: u64,
-    /// The size of its reply; saturates.
+    /// The size of the reply, saturating at `u32::MAX`.
     pub reply_bytes: u32,
     pub result: CallResult,
-    /// The reply was more than may wait for a client, and is left out: the client is to be closed.
+    /// Whether the reply was dropped for exceeding the output limit. The client must then be closed.
     pub too_large: bool,
-    /// It waits for a lock, and its reply comes in another batch.
+    /// Whether the request is waiting for a lock, so that its reply comes in a later batch.
     pub deferred: bool,
-    /// The reply tells of writes that are not on disk, while replies wait for that.
+    /// Whether the reply reveals writes that are not on disk yet and must wait for the fsync.
     pub tells_of_unsaved: bool,
 }
 
-/// That a batch is one MULTI block, and runs as a whole or not at all.
+/// Marks a batch as one MULTI block, which runs completely or not at all.
 pub struct Block {
     /// Keys that must not have changed since they were watched.
     pub watched: Vec<Watched>,
     pub verdict: Verdict,
 }
 
-/// What becomes of a block as a whole.
+/// The outcome of a MULTI block as a whole.
 pub enum Verdict {
     Runs,
     /// A watched key has changed.
     Broken,
-    /// The node's state forbids it; what EXEC answers.
+    /// The node's state forbids the block. Holds the error for EXEC.
     Refused(Error),
 }
 
@@ -96,7 +97,7 @@ pub struct Batch {
     pub replies: Out,
     pub responses: Vec<Response>,
     pub block: Option<Box<Block>>,
-    /// Of a script: the name of its user, if that is restricted.
+    /// For a script's batch, the name of its ACL user if that user is restricted.
     pub user: Option<Box<str>>,
 }
 
@@ -104,7 +105,7 @@ pub struct Batch {
 const KEEP_BYTES: usize = 256 * 1024;
 
 impl Batch {
-    /// Appends a command; how many bytes of arguments it has. `slot` is that of its key, if it has one and that is known.
+    /// Appends a command and returns the size of its arguments in bytes. `slot` is the slot of its key, if known.
     pub fn push(&mut self, origin: Origin, command: CommandId, args: &Args<'_>, slot: Option<u16>) -> usize {
         let (first_byte, first_span, first_big) = (self.data.len(), self.spans.len(), self.bigs.len());
         if let Some(frame) = args.frame() {
@@ -133,7 +134,7 @@ impl Batch {
             hash: None,
             framed: args.frame().is_some(),
             first_byte,
-            // The parser takes no request of more.
+            // The parser rejects requests that would overflow a `u32`.
             bytes: (self.data.len() - first_byte) as u32,
             first_span,
             spans: args.len() as u32,
@@ -142,29 +143,29 @@ impl Batch {
         self.data.len() - first_byte + self.bigs[first_big..].iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Bytes of arguments it carries, large ones not counted.
+    /// Returns the size of the arguments, excluding large ones that are stored separately.
     pub fn bytes(&self) -> usize {
         self.data.len()
     }
 
-    /// Bytes it holds on to, large arguments included.
+    /// Returns the memory that the batch holds, including large arguments.
     pub fn held_bytes(&self) -> usize {
         let spans = self.spans.len() * size_of::<Span>();
         self.data.len() + spans + self.bigs.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Heavy and light clients never share a batch.
+    /// Returns whether the batch belongs to heavy clients. Heavy and light clients never share a batch.
     #[inline]
     pub fn is_heavy(&self) -> bool {
         self.requests.first().is_some_and(|request| request.origin.heavy)
     }
 
-    /// Whether every request has its response.
+    /// Returns whether every request has a response.
     pub fn is_executed(&self) -> bool {
         self.responses.len() == self.requests.len()
     }
 
-    /// The arguments of a request.
+    /// Returns the arguments of a request.
     pub fn args(&self, request: &Request) -> Args<'_> {
         let data = &self.data[request.first_byte..request.first_byte + request.bytes as usize];
         let spans = &self.spans[request.first_span..request.first_span + request.spans as usize];
@@ -174,12 +175,13 @@ impl Batch {
         Args::new(data, spans, &self.bigs[request.first_big..])
     }
 
-    /// Executes requests, those before them having been executed, with `execute`, which writes one reply and says how it went.
+    /// Calls `execute` for each request in `which`. It must write one reply and return the result. All earlier requests
+    /// must have been executed.
     pub fn execute(&mut self, which: Range<usize>, mut execute: impl FnMut(&Request, &Args<'_>, &mut Out) -> Response) {
         self.execute_while(which, |request, args, out| Some(execute(request, args, out)));
     }
 
-    /// The same, but stops before the first request for which `execute` returns `None`.
+    /// Like [`Batch::execute`], but stops at the first request for which `execute` returns `None`.
     pub fn execute_while(
         &mut self,
         which: Range<usize>,
@@ -195,7 +197,7 @@ impl Batch {
         self.responses = responses;
     }
 
-    /// Empties the batch for reuse; `None` if it has grown too large to keep.
+    /// Empties the batch for reuse. Returns `None` if it has grown too large to keep.
     pub fn recycle(mut self: Box<Batch>) -> Option<Box<Batch>> {
         if self.data.capacity() + self.replies.buf.capacity() > KEEP_BYTES {
             return None;

@@ -1,4 +1,4 @@
-//! One connected client: its session, its unparsed input, its replies.
+//! The state of one connected client: its session, unparsed input and pending output.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -26,60 +26,60 @@ use crate::tracking::Settings;
 use crate::transaction::waiters::Waiter;
 use crate::transaction::watch::{WatchList, Watched};
 
-/// Bytes in.
+/// A connection's input state.
 #[derive(Default)]
 pub struct Input {
     pub parser: Parser,
-    /// Bytes of an incomplete command, or of commands that wait for the client to go on.
+    /// The bytes of an incomplete command, or of commands that wait for the client to resume.
     pub bytes: QueryBuffer,
-    /// The command at the front of `bytes` is parsed already and this long.
+    /// The length of the command at the front of `bytes`, if it is already parsed.
     pub parsed: Option<usize>,
-    /// The client sends no more.
+    /// Whether the client's input has reached end of file.
     pub ended: bool,
 }
 
-/// A client with its input apart, so that a command can refer to the one while it changes the other.
+/// A client and its input. They are separate so that a command can borrow the input while it mutates the client.
 pub struct Connection {
     pub input: Input,
     pub client: Client,
 }
 
-/// Why a client's next command does not run yet. A set; empty means go on.
+/// The set of reasons why a client's next command cannot run yet. An empty set means that it can.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PauseReason(u16);
 
 impl PauseReason {
-    /// The next command waits for the replies of all before it.
+    /// The next command waits for the replies to all earlier commands.
     pub const BARRIER: PauseReason = PauseReason(1);
-    /// A coordinator task works on its command.
+    /// A coordinator task is executing the client's command.
     pub const TASK: PauseReason = PauseReason(1 << 1);
-    /// The way to another core is full, or slots are about to change their core.
+    /// The outbox to another shard is full, or slots are about to move between shards.
     pub const OUTBOX: PauseReason = PauseReason(1 << 2);
-    /// The client does not read what it asked for.
+    /// The client is not reading its replies.
     pub const OUTPUT: PauseReason = PauseReason(1 << 3);
-    /// CLIENT PAUSE.
+    /// CLIENT PAUSE is in effect.
     pub const PAUSE: PauseReason = PauseReason(1 << 4);
-    /// It had its share of this tick.
+    /// The client has used up its share of this tick.
     pub const TURN: PauseReason = PauseReason(1 << 5);
-    /// Nothing more is read: the connection ends when its replies are out.
+    /// No more input is read. The connection closes once its replies are sent.
     pub const ENDING: PauseReason = PauseReason(1 << 6);
-    /// Too many of its replies are still with other cores.
+    /// Too many of the client's replies are pending on other shards.
     pub const REPLIES: PauseReason = PauseReason(1 << 7);
-    /// A command or block over several cores is under way.
+    /// A multi-shard command or MULTI block is in progress.
     pub const TRANSACTION: PauseReason = PauseReason(1 << 8);
-    /// Its command waits for a key, or for the time.
+    /// A blocking command is waiting for a key or its timeout.
     pub const BLOCKED: PauseReason = PauseReason(1 << 9);
-    /// It goes to the replication executor.
+    /// The connection is being handed over to the control executor.
     pub const LEAVING: PauseReason = PauseReason(1 << 10);
-    /// Eviction has to make room for its next command.
+    /// Eviction must free memory for the next command.
     pub const MEMORY: PauseReason = PauseReason(1 << 11);
-    /// Its next command reads what the stream of the primary may be about to change.
+    /// The next command reads data that the primary's stream may be about to change.
     pub const STREAM: PauseReason = PauseReason(1 << 12);
-    /// It is about to move to another core.
+    /// The connection is about to move to another shard.
     pub const MOVING: PauseReason = PauseReason(1 << 13);
-    /// It is heavy, and waits for a time slice.
+    /// The client is heavy and is waiting for a time slice.
     pub const SLICE: PauseReason = PauseReason(1 << 14);
-    /// A command is at work that has not answered yet.
+    /// A command is in progress and has not replied yet.
     pub const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
 
     #[inline]
@@ -100,30 +100,30 @@ impl PauseReason {
     }
 }
 
-/// A place in a client's output, between two replies.
+/// A position between two replies in a client's output.
 #[derive(Clone, Copy)]
 pub struct ReplyStart {
     out: Mark,
-    /// Replies before it that wait behind those of other cores.
+    /// The number of earlier replies in the reply queue.
     waiting: usize,
 }
 
-/// Who a client is.
+/// A client's identity and connection metadata.
 pub struct About {
     pub ends: Ends,
-    /// The path of the UNIX socket it came through.
+    /// The path of the Unix socket that the client connected through.
     pub unix_path: Option<String>,
     pub name: String,
     pub lib_name: String,
     pub lib_version: String,
-    /// CLIENT CAPA redirect. RESET leaves it, as in Valkey.
+    /// Whether the client sent CLIENT CAPA redirect. As in Valkey, RESET does not clear it.
     pub follows_redirects: bool,
     pub connected_ms: u64,
-    /// What it has said of itself with REPLCONF.
+    /// The capabilities that the client announced with REPLCONF.
     pub capabilities: Option<Box<ReplicaCapabilities>>,
 }
 
-/// What has come and gone in a client's whole life.
+/// A client's traffic statistics since it connected.
 #[derive(Default)]
 pub struct Traffic {
     pub last_command: Option<CommandId>,
@@ -134,14 +134,14 @@ pub struct Traffic {
     pub usage: Usage,
 }
 
-/// MULTI and WATCH of a client.
+/// A client's MULTI and WATCH state.
 #[derive(Default)]
 pub struct Block {
-    /// What waits for EXEC.
+    /// The commands queued for EXEC.
     pub queued: Option<Box<Multi>>,
-    /// What EXEC runs.
+    /// The block that EXEC is running.
     pub running: Option<Box<Running>>,
-    /// The last transaction that it has begun on this core.
+    /// The latest transaction that the client started on this shard.
     pub transaction: Option<usize>,
     /// The keys that the next EXEC depends on.
     pub watched: WatchList,
@@ -149,79 +149,81 @@ pub struct Block {
     pub unwatch_after: Vec<Watched>,
 }
 
-/// A command that waits, with its client.
+/// A blocked command, stored with its client.
 pub struct Blocked {
     pub waiter: Waiter,
     pub command: CommandId,
     pub args: OwnedArgs,
     pub database: usize,
     pub touches: bool,
-    /// The arguments that name the keys it waits for.
+    /// The range of arguments that name the awaited keys.
     pub keys: Range<usize>,
     pub until_ms: Option<u64>,
     pub at_timeout: AtTimeout,
-    /// The argument that names another key which it needs while it is served.
+    /// The index of an argument that names an additional key, which is needed when the command is served.
     pub beside: Option<usize>,
-    /// What the replication executor knows it by, if it waits for replicas there.
+    /// The command's ID on the control executor, if it waits there for replica acknowledgements.
     pub acknowledgements: Option<u64>,
-    /// What its attempts have taken so far.
+    /// The total execution time of the command's attempts so far.
     pub nanoseconds: u64,
 }
 
-/// Which other cores keep what a client has sent them.
+/// Which other shards hold back a client's forwarded commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kept {
     #[default]
     Nowhere,
     Everywhere,
-    /// Everywhere but there, where the reply is to come from that all others wait behind.
+    /// All shards except this one, which owes the reply at the head of the queue.
     NotOn(ExecutorId),
 }
 
 impl Kept {
-    pub fn is_on(self, core: ExecutorId) -> bool {
+    pub fn is_on(self, shard: ExecutorId) -> bool {
         match self {
             Kept::Nowhere => false,
             Kept::Everywhere => true,
-            Kept::NotOn(other) => core != other,
+            Kept::NotOn(other) => shard != other,
         }
     }
 }
 
-/// What a client is to get.
+/// A client's pending output.
 pub struct Output {
     pub replies: Replies,
     /// Replies to be sent next.
     pub ready: Out,
-    /// They tell of writes that are not on disk, while replies wait for that.
+    /// Whether the replies in `ready` reveal writes that are not on disk yet and must wait for the fsync.
     pub tells_of_unsaved: bool,
-    /// Replies that wait until everything below that number is on disk.
+    /// Replies that are held until everything before the given position is on disk.
     pub unsaved: Option<Box<(u64, Out)>>,
-    /// What follows the reply of the task at work.
+    /// Output to send after the reply of the running task.
     pub held: Option<Box<Out>>,
-    /// The command at work is not to be answered.
+    /// Whether the reply to the running command is suppressed.
     pub muted: bool,
-    /// Bytes held for the send in flight; 0 if there is none.
+    /// The size of the send in flight, or 0 if there is none.
     pub sending_bytes: usize,
-    /// When that send began, or went on last.
+    /// The time at which the send in flight started or last made progress.
     pub sent_ms: u64,
-    /// When the commands began to run that are being answered, if they all arrived together.
+    /// The time at which the current pipeline started executing, if all its commands arrived together.
     pub pipeline_began_ms: Option<u64>,
-    /// Whether the client is in the shard's list of those with something to send.
+    /// Whether the client is in the shard's flush list.
     pub queued: bool,
-    /// Where its commands are kept, as it does not read.
+    /// The shards that hold back the client's commands because it is not reading its replies.
     pub kept: Kept,
-    /// Since when its output is above the soft limit.
+    /// The time at which the output exceeded the soft limit.
     pub over_soft_limit: Option<Instant>,
-    /// Changes to keys were not told to it, as it does not take what waits for it: once it has, it hears that any key may have changed.
+    /// Whether invalidations were dropped because the client is not reading. Once it catches up, all its keys are
+    /// invalidated.
     pub missed_changes: bool,
-    /// The memory that tells it of evicted keys and is not on its way yet.
+    /// The memory of eviction notifications for this client that have not been sent yet.
     pub uncounted: Uncounted,
-    /// A message has taken its output above the hard limit: it gets no more, and is closed at the end of the tick.
+    /// Whether a push has exceeded the hard output limit. The client gets no more pushes and is closed at the end of
+    /// the tick.
     pub overflowed: bool,
 }
 
-/// A connection as a core serves it, without its input.
+/// The state of a connection on its shard, excluding its input.
 pub struct Client {
     pub id: u64,
     pub socket: SocketId,
@@ -231,24 +233,24 @@ pub struct Client {
     pub placement: Placement,
     pub block: Block,
     pub output: Output,
-    /// Why its next command does not run yet.
+    /// The reasons why the next command cannot run yet.
     pub paused_by: PauseReason,
-    /// The command that waits.
+    /// The command that the client is blocked on.
     pub blocked: Option<Box<Blocked>>,
     pub monitor: bool,
-    /// It has subscriptions, to channels, patterns or shard channels.
+    /// Whether the client is subscribed to any channel, pattern or shard channel.
     pub subscribed: bool,
-    /// CLIENT TRACKING, while it is on.
+    /// The CLIENT TRACKING settings, if tracking is on.
     pub tracking: Option<Box<Settings>>,
-    /// The keys that its next command reads are to be remembered.
+    /// Whether the keys that the next command reads are tracked.
     pub tracks: bool,
-    /// Of its latest command, in cluster mode.
+    /// The cluster routing flags of the latest command.
     pub routing: Routing,
-    /// It has sent a command that writes, so WAIT has something to wait for.
+    /// Whether the client has sent a write, so that WAIT has something to wait for.
     pub wrote: bool,
-    /// It is gone, and stays only until its block has run.
+    /// Whether the client has disconnected and is kept only until its MULTI block finishes.
     pub leaving: bool,
-    /// It is to be handed over, with its PSYNC.
+    /// The PSYNC arguments and capabilities of a client that is about to be handed over as a replica.
     pub leaves: Option<Box<(OwnedArgs, ReplicaCapabilities)>>,
 }
 
@@ -311,21 +313,23 @@ impl Client {
         }
     }
 
-    /// Keeps its next commands back while too many, or too large ones, are with other cores.
+    /// Applies backpressure: pauses the client if it has too many commands, or too many bytes, in flight to other
+    /// shards.
     pub fn limit_replies(&mut self) {
         if self.output.replies.len() >= REPLIES_WAITING || self.output.replies.awaited_bytes() >= REQUESTED_BYTES {
             self.paused_by.add(PauseReason::REPLIES);
         }
     }
 
-    /// Whether its commands give way to those of other clients. Never for a primary's stream, nor with tracking: an invalidation could overtake the reply
-    /// to a read whose batch was interrupted.
+    /// Returns whether the client's commands yield to those of other clients. A primary's stream is never heavy.
+    /// Neither is a tracking client, because an invalidation could overtake the reply to a read in an interrupted
+    /// batch.
     #[inline]
     pub fn is_heavy(&self) -> bool {
         self.traffic.usage.is_heavy() && !self.session.modes.applies && self.tracking.is_none()
     }
 
-    /// What its next command runs under, wherever that is.
+    /// Returns the context for the client's next command, on whichever shard it runs.
     pub fn origin(&self) -> Origin {
         Origin {
             socket: self.socket,
@@ -340,25 +344,25 @@ impl Client {
         }
     }
 
-    /// Fixes how the command that has just arrived is routed, however long it waits.
+    /// Captures the routing flags for a newly arrived command, so that they stay fixed while it waits.
     #[inline]
     pub fn begin_routing(&mut self) {
         self.routing =
             self.routing.with(Routing::ASKING, self.session.asking).with(Routing::READ_ONLY, self.session.read_only);
     }
 
-    /// Where the reply to its next command will begin.
+    /// Returns the position at which the next reply will start.
     pub fn reply_start(&self) -> ReplyStart {
         ReplyStart { out: self.output.ready.end(), waiting: self.output.replies.len() }
     }
 
-    /// Drops the reply that was written since `start`, as the client does not want it.
+    /// Discards the reply written since `start`, because the client has suppressed it.
     pub fn drop_reply(&mut self, start: ReplyStart) {
         self.output.ready.truncate(start.out);
         self.output.replies.unstash(start.waiting);
     }
 
-    /// Output that the client has not taken yet, in bytes.
+    /// Returns the size of all pending output, in bytes.
     pub fn output_bytes(&self) -> usize {
         let kept = self.block.running.as_ref().map_or(0, |running| running.later.len());
         let held = self.output.held.as_ref().map_or(0, |held| held.len());
@@ -366,20 +370,20 @@ impl Client {
         self.written_bytes() + unsaved + held + self.output.sending_bytes + kept
     }
 
-    /// Bytes written for the client and not handed to its socket yet.
+    /// Returns the number of bytes written for the client but not yet passed to its socket.
     #[inline]
     pub fn written_bytes(&self) -> usize {
         self.output.ready.len() + self.output.replies.stashed_bytes()
     }
 
-    /// Appends a message that comes beside its replies. `hard_limit` bounds its output in bytes, 0 does not. Returns whether it is to be
-    /// put into the list of those with something to send.
+    /// Appends an out-of-band message. `hard_limit` is the output limit in bytes, or 0 for none. Returns whether the
+    /// caller must add the client to the flush list.
     pub fn push(&mut self, message: &Out, hard_limit: u64) -> bool {
         if self.output.overflowed || self.paused_by.has(PauseReason::ENDING) {
             return false;
         }
         match &mut self.block.running {
-            // The block is in the middle of its reply.
+            // The EXEC reply is only partly written, so the message must wait.
             Some(running) if self.session.modes.in_block => running.later.append(message),
             _ => self.output.ready.append(message),
         }
@@ -387,12 +391,12 @@ impl Client {
         !std::mem::replace(&mut self.output.queued, true)
     }
 
-    /// The peer as Redis prints it: `ip:port`, or `path:0` for a UNIX socket.
+    /// Returns the peer address as Redis prints it: `ip:port`, or `path:0` for a Unix socket.
     pub fn address(&self) -> String {
         self.shown(self.about.ends.peer)
     }
 
-    /// The local end, printed likewise.
+    /// Returns the local address in the same format as [`Client::address`].
     pub fn local_address(&self) -> String {
         self.shown(self.about.ends.local)
     }
@@ -405,10 +409,10 @@ impl Client {
         }
     }
 
-    /// Back to the state of a new connection (RESET).
+    /// Restores the state of a new connection, for RESET.
     pub fn reset(&mut self, users: &Users) {
         self.about.name.clear();
-        // As in Redis: it ends CLIENT REPLY OFF, and is answered, but may itself be the command that CLIENT REPLY SKIP is for.
+        // As in Redis, RESET ends CLIENT REPLY OFF and gets a reply, unless CLIENT REPLY SKIP applies to it.
         self.output.muted &= self.session.reply_mode != ReplyMode::Off;
         self.session = Session { modes: self.session.modes, ..Session::new(users) };
     }

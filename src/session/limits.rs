@@ -1,16 +1,18 @@
-//! The bounds of what is kept for one client, and what happens when they are reached.
+//! Limits on the resources held per client, and what happens when they are reached.
 
-/// Replies that one connection may wait for from other cores. Beyond, its input is not parsed until half have come.
+/// The maximum number of replies that a connection may await from other shards. At the limit, parsing pauses until half
+/// of them have arrived.
 pub const REPLIES_WAITING: usize = 4096;
 
-/// Bytes of commands that one connection may have with other cores, the last command excepted; likewise.
+/// The maximum size of a connection's commands in flight to other shards, excluding the last command. At the limit,
+/// parsing pauses.
 pub const REQUESTED_BYTES: usize = 512 * 1024;
 
 /// Input and output buffers larger than this are not kept for reuse.
 pub const KEEP_BUFFER_BYTES: usize = 64 * 1024;
 
-/// How many output buffers and batches are kept for reuse.
+/// The maximum number of output buffers and batches kept for reuse.
 pub const SPARE_BUFFERS: usize = 128;
 
-/// Sweeps that together look at every client once: ten, as many as there are in a second.
+/// The number of sweeps that together visit every client once. There are ten sweeps per second.
 pub const SWEEP_PARTS: usize = 10;

@@ -1,11 +1,12 @@
-//! Who sends commands, and what is kept for them.
+//! Sessions and clients: the state kept for each source of commands.
 //!
-//! A [`Session`] is what commands run under (database, protocol, modes), whoever sends them: a client, or the stream of a primary. A [`client::Client`] is a
-//! session with its input, its replies and its MULTI block; the [`table::ClientTable`] has those of one core.
+//! A [`Session`] is the context that commands run in (database, protocol, modes), whether they come from a client or
+//! from a primary's stream. A [`client::Client`] is a session plus its replies and MULTI state. The
+//! [`table::ClientTable`] holds the clients of one shard.
 //!
-//! Guarantee: replies leave in the order of their commands, whichever core answers first ([`reply_queue`]).
+//! Replies are sent in command order, whichever shard responds first ([`reply_queue`]).
 //!
-//! Never reads or writes a socket, and knows nothing of how keys are stored. `shard/clients/` does the I/O.
+//! Never reads or writes a socket, and knows nothing about how keys are stored. `shard/clients/` does the I/O.
 
 pub mod batch;
 pub mod client;
@@ -23,14 +24,14 @@ use crate::acl::{User, Users};
 use crate::commands::clients::ReplyMode;
 use crate::resp::Proto;
 
-/// What makes a client's commands go another way than straight to their execution. All false for nearly every client.
+/// Modes that take a client's commands off the direct execution path. All are false for nearly every client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Modes {
-    /// Commands are queued since MULTI.
+    /// Whether commands are being queued after MULTI.
     pub in_multi: bool,
-    /// The commands of EXEC are running.
+    /// Whether EXEC is running the queued commands.
     pub in_block: bool,
-    /// The commands come from the primary's replication stream.
+    /// Whether the commands come from the primary's replication stream.
     pub applies: bool,
 }
 
@@ -41,14 +42,14 @@ impl Modes {
     }
 }
 
-/// What the redirection of a command depends on in cluster mode. It travels with the command.
+/// The flags that determine a command's redirection in cluster mode. They travel with the command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Routing(u8);
 
 impl Routing {
     pub const ASKING: Routing = Routing(1);
     pub const READ_ONLY: Routing = Routing(1 << 1);
-    /// Of the client's connection: they decide which address of another node it is told.
+    /// The client uses TLS. This flag and `IPV6` select which address of another node a redirection gives.
     pub const TLS: Routing = Routing(1 << 2);
     pub const IPV6: Routing = Routing(1 << 3);
 
@@ -63,24 +64,25 @@ impl Routing {
     }
 }
 
-/// `U` stands for the user: a core's own copy, or its name while the session is between two cores.
+/// The context that commands run in. `U` is the user: the shard's own copy, or the user's name while the session moves
+/// between shards.
 pub struct Session<U = Rc<User>> {
     pub database: usize,
     pub proto: Proto,
-    /// `None` for what the node runs on its own behalf, such as the stream of its primary.
+    /// The ACL user, or `None` for the node's internal sessions, such as the primary's stream.
     user: Option<U>,
-    /// It has logged in, or the default user needs no password.
+    /// Whether the session has logged in, or the default user currently needs no password.
     authenticated: bool,
-    /// It has given a password, or came when none was needed.
+    /// Whether the session has supplied a password, or connected while none was required.
     logged_in: bool,
     is_checked: bool,
     pub no_evict: bool,
     pub no_touch: bool,
-    /// READONLY: a replica does not redirect its reads.
+    /// The READONLY flag: a replica serves the session's reads instead of redirecting them.
     pub read_only: bool,
-    /// ASKING: the next command, or MULTI block, may use a slot that is being imported.
+    /// The ASKING flag: the next command or MULTI block may use a slot that is being imported.
     pub asking: bool,
-    /// How the commands to come are answered.
+    /// The CLIENT REPLY mode for subsequent commands.
     pub reply_mode: ReplyMode,
     pub modes: Modes,
 }
@@ -107,7 +109,7 @@ impl<U> Session<U> {
 }
 
 impl Session<String> {
-    /// A client's session on the core that has these users. `None` if its user is not among them.
+    /// Attaches a moved session to a shard's user table. Returns `None` if its user is not in the table.
     pub fn attach(&self, users: &Users) -> Option<Session> {
         let mut session = self.with_user(Some(users.get(self.user.as_ref()?.as_bytes())?.clone()));
         session.update_user(users);
@@ -116,12 +118,12 @@ impl Session<String> {
 }
 
 impl Session {
-    /// The form in which it can be sent to another core.
+    /// Converts the session to a form that can be sent to another shard.
     pub fn detach(self) -> Session<String> {
         self.with_user(self.user.as_ref().map(|user| user.name().to_owned()))
     }
 
-    /// A session of the node itself, which may do everything.
+    /// Creates an internal session, which has all permissions.
     pub fn internal() -> Session {
         Session {
             database: 0,
@@ -139,14 +141,14 @@ impl Session {
         }
     }
 
-    /// The session of a new connection.
+    /// Creates the session for a new connection.
     pub fn new(users: &Users) -> Session {
         let mut session = Session { logged_in: users.are_open(), ..Session::internal() };
         session.set_user(users.default_user().clone(), users.are_open());
         session
     }
 
-    /// A command has been answered.
+    /// Clears ASKING after a command, unless a MULTI block is being queued.
     pub fn end_asking(&mut self) {
         self.asking &= self.modes.in_multi;
     }
@@ -156,7 +158,8 @@ impl Session {
         self.set_user(user, true);
     }
 
-    /// Follows a change of users. Who has logged in stays so, also if the user is switched off or gets another password.
+    /// Refreshes the user after an ACL change. A logged-in session stays logged in, even if its user is disabled or
+    /// gets a new password.
     pub fn update_user(&mut self, users: &Users) {
         if let Some(user) = self.user.as_ref().and_then(|user| users.get(user.name().as_bytes())) {
             self.set_user(user.clone(), self.logged_in || users.are_open());
@@ -178,13 +181,14 @@ impl Session {
         self.authenticated
     }
 
-    /// Whether there is any command that it may not use: it is not authenticated, or its user is restricted.
+    /// Returns whether commands need permission checks, because the session is unauthenticated or its user is
+    /// restricted.
     #[inline]
     pub fn is_checked(&self) -> bool {
         self.is_checked
     }
 
-    /// The user, if its commands have to be checked.
+    /// Returns the user if its commands need permission checks.
     #[inline]
     pub fn restricted_user(&self) -> Option<&Rc<User>> {
         self.user.as_ref().filter(|_| self.is_checked)

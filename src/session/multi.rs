@@ -1,4 +1,4 @@
-//! A session's MULTI block: queued, then running. `shard/transactions/multi.rs` runs it.
+//! A session's MULTI block, while queued and while running. `shard/transactions/multi.rs` runs it.
 
 use super::batch::Batch;
 use super::client::ReplyStart;
@@ -13,22 +13,22 @@ pub struct Multi {
     pub batch: Box<Batch>,
     /// The database the next command will run in.
     pub database: usize,
-    /// One was refused: EXEC will refuse all.
+    /// Whether a command was rejected while queueing, which makes EXEC fail.
     pub failed: bool,
     pub traits: Traits,
     pub needs: Needs,
 }
 
-/// What a block needs beyond its keys, in rising order.
+/// The resources that a block needs, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Needs {
-    /// Only commands over keys.
+    /// Only the keys that its commands name.
     Keys,
-    /// Something of the client's own core.
+    /// State on the client's own shard.
     Home,
-    /// Other cores' answers, while the locks are held.
+    /// Replies from other shards while the locks are held.
     Answers,
-    /// Every key there is.
+    /// The whole keyspace.
     Everything,
 }
 
@@ -77,40 +77,41 @@ impl Needs {
 pub struct Running {
     pub batch: Box<Batch>,
     pub next: usize,
-    /// Of all its commands.
+    /// The combined traits of all commands in the block.
     pub traits: Traits,
-    /// The transaction that holds its locks.
+    /// The transaction that holds the block's locks.
     pub transaction: Option<usize>,
-    /// All keys are locked, and those of other cores are fetched for some commands at a time.
+    /// Whether the whole keyspace is locked and remote keys are fetched for a few commands at a time.
     pub fetches: bool,
-    /// The keys of the commands before this one have been fetched, or are on this core.
+    /// The index of the first command whose keys are not yet fetched or known to be local.
     pub fetched: usize,
-    /// It has not begun: its keys are fetched to see which of them are present in an open slot.
+    /// Whether the block has not started, and its keys are being fetched to check which are present in a migrating or
+    /// importing slot.
     pub is_probing: bool,
     pub started: u64,
-    /// Messages that the client is given behind the reply.
+    /// Push messages to send after the EXEC reply.
     pub later: Out,
-    /// What it propagates.
+    /// The writes that the block propagates.
     pub log: LogBlock,
-    /// In a cluster, once a block that may write has had to wait.
+    /// Set in cluster mode once a block that may write has had to wait.
     pub tentative: Option<Tentative>,
 }
 
-/// The reply of a block that is void if the node loses the block's slot before the block ends.
+/// Tracks a block's reply, which becomes invalid if the node loses the block's slot before the block ends.
 #[derive(Clone, Copy)]
 pub struct Tentative {
     pub slot: u16,
-    /// `None` once a part of the reply may have been sent.
+    /// The start of the reply, or `None` once part of it may have been sent.
     pub start: Option<ReplyStart>,
 }
 
 impl Multi {
-    /// How many commands wait.
+    /// Returns the number of queued commands.
     pub fn commands(&self) -> usize {
         self.batch.requests.len()
     }
 
-    /// Bytes of the commands that wait.
+    /// Returns the size of the queued commands, in bytes.
     pub fn bytes(&self) -> usize {
         self.batch.held_bytes()
     }
@@ -119,7 +120,7 @@ impl Multi {
         self.failed = true;
     }
 
-    /// Of all its commands.
+    /// Returns the combined traits of all queued commands.
     pub fn traits(&self) -> Traits {
         self.traits
     }

@@ -1,13 +1,14 @@
-//! Which connections a core gives to which other core: a pure rule that each core applies to its own connections.
+//! Connection placement: a pure function with which each shard decides which of its connections to move to other
+//! shards.
 //!
-//! In order of precedence
-//! 1. a core that is not active gives all away
-//! 2. a connection whose keys are mostly on one other core goes there, unless that overloads it
-//! 3. a core with clearly fewer connections than the mean gets its share, unless that overloads it
-//! 4. a saturated core gives its lightest connections to cores that are clearly less busy
+//! The rules, in order of precedence:
+//! 1. An inactive shard gives away all its connections.
+//! 2. A connection whose keys are mostly on one other shard moves there, unless that would overload the target.
+//! 3. A shard with clearly fewer connections than the mean receives more, unless that would overload it.
+//! 4. A saturated shard moves its lightest connections to shards that are clearly less busy.
 //!
-//! Hysteresis: 2 and 3 fill a core only up to [`COMFORTABLE`], or to [`EVEN_GAP`] above the giver; 4 begins only at [`SATURATED`] and [`UNEVEN_GAP`].
-//! Loads are fractions of one core's time.
+//! For hysteresis, rules 2 and 3 load a target only up to [`COMFORTABLE`], or to [`EVEN_GAP`] above the source, while
+//! rule 4 starts only at [`SATURATED`] and [`UNEVEN_GAP`]. Loads are fractions of one executor's time.
 
 use std::cell::Cell;
 
@@ -15,55 +16,58 @@ const COMFORTABLE: f64 = 0.7;
 const SATURATED: f64 = 0.9;
 const EVEN_GAP: f64 = 0.1;
 const UNEVEN_GAP: f64 = 0.25;
-/// A connection that weighs more than this part of the gap between two cores would only reverse it.
+/// The largest fraction of the load gap between two shards that one move may transfer. A heavier connection would only
+/// reverse the imbalance.
 const MOST_OF_GAP: f64 = 0.75;
-/// Moves in one plan. Further ones are left to the next.
+/// The maximum number of moves per plan. Further moves wait for the next round.
 pub const MOVES_A_ROUND: usize = 512;
 
-/// A sample on the leading core scores 1 and any other costs this, so the score rises only if over three quarters agree.
+/// The score lost for a sample on another shard. A sample on the leading shard adds 1, so the score rises only if over
+/// three quarters of the samples agree.
 const MISS_PENALTY: u8 = 3;
 const HOME_SCORE: u8 = 32;
 const MAX_SCORE: u8 = 64;
 
-/// What is kept with each client to choose its core.
+/// The per-client state used to choose the client's shard.
 #[derive(Default)]
 pub struct Placement {
-    /// It never moves: it has chosen its core, is part of this process, or was named by a CLIENT TRACKING REDIRECT.
+    /// Whether the client never moves, because it chose its shard, is in-process, or is the target of CLIENT TRACKING
+    /// REDIRECT.
     pub pinned: Cell<bool>,
     pub affinity: Cell<Affinity>,
     /// Sampled command time since `weighed_ms`.
     pub sampled_us: Cell<u32>,
-    /// When its load was last estimated, and its count of commands then.
+    /// The time of the last load estimate. `weighed_commands` is the client's command count at that time.
     pub weighed_ms: u64,
     pub weighed_commands: u64,
-    /// When a move was last tried.
+    /// The time of the last attempted move.
     pub moved_ms: u64,
 }
 
-/// A running majority vote on the core that has a client's keys.
+/// A running majority vote on which shard owns a client's keys.
 #[derive(Clone, Copy, Default)]
 pub struct Affinity {
-    core: u16,
+    shard: u16,
     score: u8,
 }
 
 impl Affinity {
-    pub fn with_sample(self, core: usize) -> Affinity {
-        if usize::from(self.core) == core {
+    pub fn with_sample(self, shard: usize) -> Affinity {
+        if usize::from(self.shard) == shard {
             return Affinity { score: (self.score + 1).min(MAX_SCORE), ..self };
         }
         match self.score.checked_sub(MISS_PENALTY) {
             Some(score) => Affinity { score, ..self },
-            None => Affinity { core: core as u16, score: 1 },
+            None => Affinity { shard: shard as u16, score: 1 },
         }
     }
 
     pub fn home(self) -> Option<usize> {
-        (self.score >= HOME_SCORE).then_some(self.core.into())
+        (self.score >= HOME_SCORE).then_some(self.shard.into())
     }
 }
 
-/// An active core.
+/// The load of an active shard.
 #[derive(Clone, Copy)]
 pub struct CoreState {
     pub busy: f64,
@@ -75,20 +79,20 @@ pub struct CoreState {
 pub struct Candidate<Id> {
     pub id: Id,
     pub load: f64,
-    /// The core with most of its keys.
+    /// The shard that owns most of the connection's keys.
     pub home: Option<usize>,
-    /// It has not moved lately, which rules 2 and 4 require.
+    /// Whether the connection has not moved recently, which rules 2 and 4 require.
     pub is_settled: bool,
 }
 
-/// The connections that core `own` gives away, each with its target.
-pub fn plan<Id: Copy>(own: usize, cores: &[CoreState], mut candidates: Vec<Candidate<Id>>) -> Vec<(Id, usize)> {
-    let mean_busy = cores.iter().map(|core| core.busy).sum::<f64>() / cores.len() as f64;
-    let givers = cores.iter().filter(|core| core.busy > mean_busy).count();
-    let crowd = (givers / (cores.len() - givers).max(1)).max(1) as f64;
-    let mut plan = Plan { own, cores: cores.to_vec(), crowd, moves: Vec::new() };
-    if own >= cores.len() {
-        plan.give(&mut candidates, |plan, _| plan.others().min_by_key(|core| plan.cores[*core].connections));
+/// Returns the connections that shard `own` should move, each with its target shard.
+pub fn plan<Id: Copy>(own: usize, shards: &[CoreState], mut candidates: Vec<Candidate<Id>>) -> Vec<(Id, usize)> {
+    let mean_busy = shards.iter().map(|shard| shard.busy).sum::<f64>() / shards.len() as f64;
+    let givers = shards.iter().filter(|shard| shard.busy > mean_busy).count();
+    let crowd = (givers / (shards.len() - givers).max(1)).max(1) as f64;
+    let mut plan = Plan { own, shards: shards.to_vec(), crowd, moves: Vec::new() };
+    if own >= shards.len() {
+        plan.give(&mut candidates, |plan, _| plan.others().min_by_key(|shard| plan.shards[*shard].connections));
     } else {
         plan.follow_keys(&mut candidates);
         plan.share(&mut candidates);
@@ -99,9 +103,9 @@ pub fn plan<Id: Copy>(own: usize, cores: &[CoreState], mut candidates: Vec<Candi
 
 struct Plan<Id> {
     own: usize,
-    /// As they will be after `moves`.
-    cores: Vec<CoreState>,
-    /// How many cores are likely to choose the same target in this round.
+    /// The projected shard loads after `moves`.
+    shards: Vec<CoreState>,
+    /// The number of shards likely to choose the same target in this round.
     crowd: f64,
     moves: Vec<(Id, usize)>,
 }
@@ -109,40 +113,41 @@ struct Plan<Id> {
 impl<Id: Copy> Plan<Id> {
     fn follow_keys(&mut self, candidates: &mut Vec<Candidate<Id>>) {
         self.give(candidates, |plan, candidate| {
-            let home = candidate.home.filter(|home| *home != plan.own && *home < plan.cores.len())?;
-            // Then what that core does is mostly this connection's commands, and the hops go away.
-            let is_main_user = plan.cores[home].connections == 0 && candidate.load >= plan.cores[home].busy;
+            let home = candidate.home.filter(|home| *home != plan.own && *home < plan.shards.len())?;
+            // In this case the home shard's load is mostly this connection's commands, and moving removes the
+            // cross-shard hops.
+            let is_main_user = plan.shards[home].connections == 0 && candidate.load >= plan.shards[home].busy;
             (candidate.is_settled && (is_main_user || plan.has_room(home, candidate.load))).then_some(home)
         });
     }
 
     fn share(&mut self, candidates: &mut Vec<Candidate<Id>>) {
-        let mean = self.cores.iter().map(|core| core.connections).sum::<usize>().div_ceil(self.cores.len());
-        let short: Vec<usize> = self.others().filter(|core| self.cores[*core].connections * 8 < mean * 7).collect();
+        let mean = self.shards.iter().map(|shard| shard.connections).sum::<usize>().div_ceil(self.shards.len());
+        let short: Vec<usize> = self.others().filter(|shard| self.shards[*shard].connections * 8 < mean * 7).collect();
         self.give(candidates, |plan, candidate| {
-            if plan.cores[plan.own].connections <= mean || candidate.home == Some(plan.own) {
+            if plan.shards[plan.own].connections <= mean || candidate.home == Some(plan.own) {
                 return None;
             }
-            let takes = |core: &usize| plan.cores[*core].connections < mean && plan.has_room(*core, candidate.load);
-            short.iter().copied().filter(takes).min_by_key(|core| plan.cores[*core].connections)
+            let takes = |shard: &usize| plan.shards[*shard].connections < mean && plan.has_room(*shard, candidate.load);
+            short.iter().copied().filter(takes).min_by_key(|shard| plan.shards[*shard].connections)
         });
     }
 
     fn relieve(&mut self, candidates: &mut Vec<Candidate<Id>>) {
-        if self.cores[self.own].busy < SATURATED || self.idlest().is_none_or(|(_, gap)| gap < UNEVEN_GAP) {
+        if self.shards[self.own].busy < SATURATED || self.idlest().is_none_or(|(_, gap)| gap < UNEVEN_GAP) {
             return;
         }
         candidates.retain(|candidate| candidate.is_settled && candidate.load > 0.0);
         let is_home = |candidate: &Candidate<Id>| candidate.home == Some(self.own);
         candidates.sort_by(|a, b| is_home(a).cmp(&is_home(b)).then(a.load.total_cmp(&b.load)));
         self.give(candidates, |plan, candidate| {
-            let (core, gap) = plan.idlest()?;
-            let is_main_user = candidate.home == Some(plan.own) && plan.cores[plan.own].connections == 1;
-            (!is_main_user && gap > EVEN_GAP && candidate.load <= gap * MOST_OF_GAP).then_some(core)
+            let (shard, gap) = plan.idlest()?;
+            let is_main_user = candidate.home == Some(plan.own) && plan.shards[plan.own].connections == 1;
+            (!is_main_user && gap > EVEN_GAP && candidate.load <= gap * MOST_OF_GAP).then_some(shard)
         });
     }
 
-    /// Moves each candidate for which `target` names a core, and leaves the others in the list.
+    /// Moves each candidate for which `target` returns a shard, and leaves the others in the list.
     fn give(&mut self, candidates: &mut Vec<Candidate<Id>>, target: impl Fn(&Self, &Candidate<Id>) -> Option<usize>) {
         candidates.retain(|candidate| {
             if self.moves.len() >= MOVES_A_ROUND {
@@ -150,9 +155,9 @@ impl<Id: Copy> Plan<Id> {
             }
             let Some(to) = target(self, candidate) else { return true };
             self.moves.push((candidate.id, to));
-            self.cores[to].busy += candidate.load * self.crowd;
-            self.cores[to].connections += 1;
-            if let Some(own) = self.cores.get_mut(self.own) {
+            self.shards[to].busy += candidate.load * self.crowd;
+            self.shards[to].connections += 1;
+            if let Some(own) = self.shards.get_mut(self.own) {
                 own.busy -= candidate.load;
                 own.connections = own.connections.saturating_sub(1);
             }
@@ -160,19 +165,19 @@ impl<Id: Copy> Plan<Id> {
         });
     }
 
-    fn has_room(&self, core: usize, load: f64) -> bool {
-        self.cores[core].busy + load <= COMFORTABLE.max(self.cores[self.own].busy - load + EVEN_GAP)
+    fn has_room(&self, shard: usize, load: f64) -> bool {
+        self.shards[shard].busy + load <= COMFORTABLE.max(self.shards[self.own].busy - load + EVEN_GAP)
     }
 
-    /// The least busy other core, and how far it is below this one.
+    /// Returns the least busy other shard, and how far its load is below this shard's.
     fn idlest(&self) -> Option<(usize, f64)> {
-        let core = self.others().min_by(|a, b| self.cores[*a].busy.total_cmp(&self.cores[*b].busy))?;
-        Some((core, self.cores[self.own].busy - self.cores[core].busy))
+        let shard = self.others().min_by(|a, b| self.shards[*a].busy.total_cmp(&self.shards[*b].busy))?;
+        Some((shard, self.shards[self.own].busy - self.shards[shard].busy))
     }
 
-    /// Starts behind this core, so that different cores break ties differently.
+    /// Iterates over the other shards, starting after this one so that different shards break ties differently.
     fn others(&self) -> impl Iterator<Item = usize> {
-        (1..=self.cores.len()).map(|step| (self.own + step) % self.cores.len()).filter(|core| *core != self.own)
+        (1..=self.shards.len()).map(|step| (self.own + step) % self.shards.len()).filter(|shard| *shard != self.own)
     }
 }
 
@@ -180,24 +185,25 @@ impl<Id: Copy> Plan<Id> {
 mod tests {
     use super::*;
 
-    /// Takes groups of connections as (count, core, load, home), and what each active core does for others. Returns the connections of each core once
-    /// nothing moves, which must be within eight rounds.
+    /// Runs placement rounds until nothing moves, which must take at most eight rounds, and returns the connection
+    /// count per shard. `groups` holds (count, shard, load, home), and `base` is each active shard's load from other
+    /// shards' clients.
     fn settle(base: &[f64], groups: &[(usize, usize, f64, Option<usize>)]) -> Vec<usize> {
         let mut all: Vec<_> =
-            groups.iter().flat_map(|&(count, core, load, home)| vec![(core, load, home); count]).collect();
+            groups.iter().flat_map(|&(count, shard, load, home)| vec![(shard, load, home); count]).collect();
         for _ in 0..8 {
-            let on = |core: usize| -> Vec<_> {
-                let own = all.iter().enumerate().filter(|(_, connection)| connection.0 == core);
+            let on = |shard: usize| -> Vec<_> {
+                let own = all.iter().enumerate().filter(|(_, connection)| connection.0 == shard);
                 own.map(|(id, &(_, load, home))| Candidate { id, load, home, is_settled: true }).collect()
             };
-            let state = |core: usize| CoreState {
-                busy: (base[core] + on(core).iter().map(|candidate| candidate.load).sum::<f64>()).min(1.0),
-                connections: on(core).len(),
+            let state = |shard: usize| CoreState {
+                busy: (base[shard] + on(shard).iter().map(|candidate| candidate.load).sum::<f64>()).min(1.0),
+                connections: on(shard).len(),
             };
-            let cores: Vec<_> = (0..base.len()).map(state).collect();
-            let moves: Vec<_> = (0..=base.len()).flat_map(|core| plan(core, &cores, on(core))).collect();
+            let shards: Vec<_> = (0..base.len()).map(state).collect();
+            let moves: Vec<_> = (0..=base.len()).flat_map(|shard| plan(shard, &shards, on(shard))).collect();
             if moves.is_empty() {
-                return cores.iter().map(|core| core.connections).collect();
+                return shards.iter().map(|shard| shard.connections).collect();
             }
             moves.into_iter().for_each(|(id, to)| all[id].0 = to);
         }
@@ -208,7 +214,7 @@ mod tests {
     fn connections_follow_the_active_cores() {
         assert_eq!(settle(&[0.0; 2], &[(2000, 2, 0.0001, None)]), [1000, 1000]);
         assert_eq!(settle(&[0.0; 2], &[(2000, 0, 0.0005, None)]), [1000, 1000]);
-        let groups: Vec<_> = (0..15).map(|core| (64, core, 0.015, None)).collect();
+        let groups: Vec<_> = (0..15).map(|shard| (64, shard, 0.015, None)).collect();
         assert_eq!(settle(&[0.0; 16], &groups), [60; 16]);
     }
 
@@ -243,9 +249,9 @@ mod tests {
         for base in 0..=10 {
             for count in [1, 2, 3, 5, 20, 200] {
                 for total in 1..=10 {
-                    for (core, home) in [(0, None), (1, None), (0, Some(0)), (1, Some(0))] {
+                    for (shard, home) in [(0, None), (1, None), (0, Some(0)), (1, Some(0))] {
                         let load = f64::from(total) / 10.0 / count as f64;
-                        settle(&[f64::from(base) / 10.0, 0.0], &[(count, core, load, home)]);
+                        settle(&[f64::from(base) / 10.0, 0.0], &[(count, shard, load, home)]);
                     }
                 }
             }

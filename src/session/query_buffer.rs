@@ -1,4 +1,5 @@
-//! A client's input that has not been executed yet. Consuming its front moves nothing, so a long pipeline can run in many short turns.
+//! The query buffer: a client's input that has not been executed yet. Consuming bytes from the front copies nothing, so
+//! a long pipeline can run in many short turns.
 
 use std::ops::{Deref, Range};
 
@@ -19,7 +20,7 @@ impl QueryBuffer {
         }
     }
 
-    /// Takes time in proportion to the bytes before `range`.
+    /// Removes `range`, in time proportional to the number of bytes before it.
     pub fn remove(&mut self, range: Range<usize>) {
         self.bytes[self.consumed..].copy_within(..range.start, range.len());
         self.consumed += range.len();

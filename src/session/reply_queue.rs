@@ -1,10 +1,10 @@
-//! The reply queue of one connection: replies leave in the order of their commands, whichever core answers first.
+//! The reply queue of one connection, which sends replies in command order, whichever shard responds first.
 //!
 //! Invariants
-//! - while no command waits for another core, the queue is empty and replies are written straight into the output
-//! - a reply that is ready behind one that is not lies in the stash until everything before it has left
-//! - the stash is empty when the queue is
-//! - a push that was inserted after a reply leaves right after that reply
+//! - While no command is pending on another shard, the queue is empty and replies are written directly to the output.
+//! - A reply that is ready before an earlier one stays in the stash until all earlier replies have been released.
+//! - The stash is empty when the queue is empty.
+//! - A push inserted after a reply is released immediately after that reply.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -12,13 +12,13 @@ use std::ops::Range;
 use crate::resp::{Mark, Out};
 use crate::runtime::ExecutorId;
 
-/// The stash gives back what has left once this much of it has.
+/// The stash size above which released replies are removed from its front.
 const COMPACT_BYTES: usize = 256 * 1024;
 
 enum Slot {
-    /// That core is at it, with so many bytes of the client's. If `muted`, the client wants no reply.
+    /// Awaiting a reply from shard `on`. `bytes` is the request size, and `muted` means that the reply is discarded.
     Waiting { on: ExecutorId, muted: bool, bytes: usize },
-    /// A part of the stash, counted from the stash's beginning of time.
+    /// A reply in the stash. Its positions are absolute, so they stay valid after compaction.
     Ready { start: Mark, end: Mark },
 }
 
@@ -28,13 +28,13 @@ pub struct Replies {
     /// Sequence number of the first slot.
     head: u32,
     stash: Out,
-    /// What was already dropped from the stash's front.
+    /// The absolute position of the stash's front: the amount that compaction has dropped.
     dropped: Mark,
-    /// Parts of the stash that follow the reply with that sequence number.
+    /// Push messages in the stash, keyed by the sequence number of the reply that they follow.
     pushes: BTreeMap<u32, Vec<Range<Mark>>>,
-    /// A command over keys is in the queue, not only messages that were published.
+    /// Whether the queue may contain a key command, as opposed to only PUBLISH replies.
     awaits_data: bool,
-    /// Bytes of the commands whose replies are awaited.
+    /// The total size of the commands whose replies are pending.
     awaited_bytes: usize,
 }
 
@@ -48,13 +48,13 @@ impl Replies {
         self.slots.len()
     }
 
-    /// Bytes in the stash.
+    /// Returns the size of the stash, in bytes.
     #[inline]
     pub fn stashed_bytes(&self) -> usize {
         self.stash.len()
     }
 
-    /// The sequence number of the next place.
+    /// Returns the sequence number of the next reply.
     #[inline]
     pub fn next_sequence(&self) -> u32 {
         self.head.wrapping_add(self.slots.len() as u32)
@@ -67,33 +67,33 @@ impl Replies {
         }
     }
 
-    /// Whether the reply with this sequence number is in the queue.
+    /// Returns whether the reply with this sequence number is in the queue.
     pub fn contains(&self, sequence: u32) -> bool {
         (sequence.wrapping_sub(self.head) as usize) < self.slots.len()
     }
 
-    /// Writes a push that leaves right after a reply which is in the queue.
+    /// Writes a push to be sent immediately after the queued reply `sequence`.
     pub fn insert_after(&mut self, sequence: u32, write: impl FnOnce(&mut Out)) {
-        debug_assert!(self.contains(sequence), "after a reply that is out, write to the output");
+        debug_assert!(self.contains(sequence), "the reply has already been released; write to the output");
         let start = self.stash_end();
         write(&mut self.stash);
         let end = self.stash_end();
         self.pushes.entry(sequence).or_default().push(start..end);
     }
 
-    /// Reserves the next place for a reply of the core `on`; its sequence number.
+    /// Reserves the next slot for a reply from shard `on`, and returns its sequence number.
     pub fn wait(&mut self, on: ExecutorId, muted: bool) -> u32 {
         self.awaits_data = true;
         self.wait_for_publish(on, muted)
     }
 
-    /// Reserves the next place for the reply to a PUBLISH.
+    /// Reserves the next slot for the reply to a PUBLISH, and returns its sequence number.
     pub fn wait_for_publish(&mut self, on: ExecutorId, muted: bool) -> u32 {
         self.slots.push_back(Slot::Waiting { on, muted, bytes: 0 });
         self.head.wrapping_add(self.slots.len() as u32 - 1)
     }
 
-    /// How many bytes the command has taken with it for which a place was reserved last.
+    /// Adds `weight` bytes to the request size of the most recently reserved slot.
     pub fn weigh(&mut self, weight: usize) {
         if let Some(Slot::Waiting { bytes, .. }) = self.slots.back_mut() {
             *bytes += weight;
@@ -101,12 +101,12 @@ impl Replies {
         }
     }
 
-    /// Bytes that the commands have taken with them whose replies are awaited.
+    /// Returns the total size of the commands whose replies are pending.
     pub fn awaited_bytes(&self) -> usize {
         self.awaited_bytes
     }
 
-    /// The core whose reply would leave next.
+    /// Returns the shard that owes the reply at the head of the queue.
     pub fn first_awaited(&self) -> Option<ExecutorId> {
         match self.slots.front() {
             Some(Slot::Waiting { on, .. }) => Some(*on),
@@ -114,21 +114,21 @@ impl Replies {
         }
     }
 
-    /// Whether a reply to a command over keys may still be awaited.
+    /// Returns whether a reply to a key command may still be pending.
     pub fn await_data(&self) -> bool {
         self.awaits_data
     }
 
-    /// Writes a reply behind those that wait.
+    /// Writes a reply to the stash, after the pending replies.
     pub fn stash<R>(&mut self, write: impl FnOnce(&mut Out) -> R) -> R {
-        debug_assert!(!self.slots.is_empty(), "with nothing waiting, write to the output");
+        debug_assert!(!self.slots.is_empty(), "the queue is empty; write to the output");
         let start = self.stash_end();
         let result = write(&mut self.stash);
         self.slots.push_back(Slot::Ready { start, end: self.stash_end() });
         result
     }
 
-    /// Drops the replies that were stashed behind the first `slots` places.
+    /// Drops the stashed replies that follow the first `slots` slots.
     pub fn unstash(&mut self, slots: usize) {
         while self.slots.len() > slots
             && let Some(Slot::Ready { start, .. }) = self.slots.back()
@@ -138,11 +138,12 @@ impl Replies {
         }
     }
 
-    /// The reply of `sequence` is what lies in `range` of `from`. Moves into `out` everything that can leave now. Whether the client wants it.
+    /// Delivers the reply for `sequence`, which is `range` of `from`, and moves all replies that are now in order to
+    /// `out`. Returns false if the reply is muted.
     pub fn answer(&mut self, sequence: u32, from: &Out, range: Range<Mark>, out: &mut Out) -> bool {
         let index = sequence.wrapping_sub(self.head) as usize;
         let Some(Slot::Waiting { muted, bytes, .. }) = self.slots.get(index) else {
-            debug_assert!(false, "a reply that nobody waits for");
+            debug_assert!(false, "no slot is waiting for this reply");
             return false;
         };
         let muted = *muted;
@@ -163,7 +164,7 @@ impl Replies {
         !muted
     }
 
-    /// Removes the first place, whose reply is in `out` now.
+    /// Removes the first slot, whose reply has been written to `out`.
     #[inline]
     fn pop(&mut self, out: &mut Out) {
         if !self.pushes.is_empty() {
@@ -184,7 +185,8 @@ impl Replies {
     fn release(&mut self, out: &mut Out) {
         while let Some(Slot::Ready { start, end }) = self.slots.front() {
             let range = since(*start, self.dropped)..since(*end, self.dropped);
-            // The stash may go on for long. If it kept the large values, they would count as waiting for a client that has read them.
+            // Move large values out instead of copying them. The stash may live long, and would count them as pending
+            // output after the client has read them.
             out.take_range(&mut self.stash, range);
             self.pop(out);
         }
@@ -197,7 +199,7 @@ impl Replies {
         }
     }
 
-    /// Drops from the stash what lies before every reply that is still in it.
+    /// Drops the part of the stash before the oldest reply that it still holds.
     fn compact(&mut self) {
         let starts = self.slots.iter().filter_map(|slot| match slot {
             Slot::Waiting { .. } => None,
@@ -211,13 +213,13 @@ impl Replies {
         }
     }
 
-    /// The end of the stash, counted from its beginning of time.
+    /// Returns the absolute position of the end of the stash.
     fn stash_end(&self) -> Mark {
         let end = self.stash.end();
         Mark { bytes: self.dropped.bytes + end.bytes, attached: self.dropped.attached + end.attached }
     }
 
-    /// Gives back memory that an idle connection does not need.
+    /// Frees the memory that an idle connection does not need.
     pub fn shed(&mut self) {
         if self.slots.is_empty() {
             *self = Replies { head: self.head, ..Replies::default() };
@@ -225,7 +227,7 @@ impl Replies {
     }
 }
 
-/// A mark counted from where `dropped` was.
+/// Converts an absolute mark to one relative to `dropped`.
 fn since(mark: Mark, dropped: Mark) -> Mark {
     Mark { bytes: mark.bytes - dropped.bytes, attached: mark.attached - dropped.attached }
 }
@@ -259,7 +261,7 @@ mod tests {
         let awaited = [1, 2].map(|core| replies.wait(core, false));
         let stashed = replies.next_sequence();
         replies.insert_after(awaited[1], |stash| stash.buf.push(b'b'));
-        // So large that the stash is compacted while the push before it waits.
+        // Large enough to trigger compaction while the earlier push is still queued.
         replies.insert_after(awaited[0], |stash| stash.buf.extend(vec![b' '; 2 * COMPACT_BYTES]));
         replies.stash(|stash| stash.buf.push(b'3'));
         replies.insert_after(stashed, |stash| stash.buf.push(b'c'));
@@ -289,7 +291,7 @@ mod tests {
         assert_eq!(out.len(), 100 * value.len());
     }
 
-    /// What the client reads.
+    /// Returns the text that the client would read.
     fn flat(out: &Out) -> String {
         String::from_utf8(out.to_vec()).expect("text")
     }
@@ -298,7 +300,7 @@ mod tests {
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     enum Kind {
         Local,
-        /// Its reply is written and then dropped, as that of a muted command is.
+        /// The reply is written and then dropped, as for a muted command.
         LocalMuted,
         Remote,
         RemoteMuted,
@@ -307,9 +309,9 @@ mod tests {
     #[derive(Clone, Debug)]
     struct Step {
         kind: Kind,
-        /// Where in its reply something is attached: several at one place, at the very beginning or at the very end.
+        /// The offsets of attachments in the reply. They may coincide, or lie at its very start or end.
         attached: Vec<usize>,
-        /// How many replies come back behind it, in one batch.
+        /// The number of replies that arrive in one batch after this step.
         answers: usize,
     }
 
@@ -322,21 +324,21 @@ mod tests {
         })
     }
 
-    /// A reply of two bytes and what is attached to it, each with the command's number.
+    /// Builds a two-byte reply with attachments, each labelled with the command's number.
     fn reply(number: usize, attached: &[usize]) -> Out {
         let bytes = |place: &usize| (*place, Bytes::from(format!("[{number}@{place}]")).into());
         Out::with(b"<>", attached.iter().map(bytes))
     }
 
     proptest! {
-        /// Whatever order the answers come in, and however long the queue never runs empty, replies leave in order and whole, and those
-        /// that are not wanted take nothing of their neighbours with them.
+        /// Replies are released complete and in order, whatever order they arrive in and however long the queue stays
+        /// non-empty. Dropping a muted reply does not affect its neighbours.
         #[test]
         fn replies_leave_in_order(steps in prop::collection::vec(step(), 1..200), seed in any::<u64>()) {
             let (mut replies, mut out) = (Replies::default(), Out::default());
             let (mut waiting, mut expected, mut random) = (Vec::new(), String::new(), seed);
             let deliver = |replies: &mut Replies, out: &mut Out, answers: Vec<(u32, Out)>| {
-                // As a batch does, with all replies in one buffer.
+                // Put all replies in one buffer, as a batch does.
                 let mut batch = Out::default();
                 let mut ends = Vec::new();
                 for (sequence, reply) in &answers {

@@ -1,9 +1,9 @@
-//! The clients of one core, and whose turn is when.
+//! The client table of one shard, with the lists that schedule clients for flushing and execution.
 //!
 //! Invariants
-//! - a client is found by its socket's index and generation, so never in the place of one that has gone
-//! - the client whose command is running is taken out of the table for that time
-//! - a client is at most once among those to be flushed (`Output::queued`)
+//! - Clients are looked up by socket index and generation, so a stale ID never finds a newer client.
+//! - A client is taken out of the table while its command runs.
+//! - A client appears at most once in the flush list (`Output::queued`).
 
 use super::client::{Client, Connection, PauseReason};
 use super::limits::{KEEP_BUFFER_BYTES, SPARE_BUFFERS, SWEEP_PARTS};
@@ -13,17 +13,17 @@ use crate::runtime::SocketId;
 
 #[derive(Default)]
 pub struct ClientTable {
-    /// By the index of their sockets.
+    /// The connections, indexed by socket index.
     connections: Vec<Option<Box<Connection>>>,
-    /// Those that have something to send, or have to be looked at, at the end of the tick.
+    /// The clients to flush or check at the end of the tick.
     to_flush: Vec<SocketId>,
-    /// Those that go on with their input in the next tick.
+    /// The clients that resume processing input in the next tick.
     runnable: Vec<SocketId>,
-    /// Those that wait for room on the way to another core.
+    /// The clients waiting for space in the outbox to another shard.
     throttled: Vec<SocketId>,
-    /// Where the next sweep begins.
+    /// The index at which the next sweep starts.
     sweep_from: usize,
-    /// Where the next round of placement begins.
+    /// The index at which the next placement round starts.
     weigh_from: usize,
     spare_outputs: Vec<Out>,
 }
@@ -54,38 +54,38 @@ impl ClientTable {
         find(&mut self.connections, socket)
     }
 
-    /// All but the session of a primary's stream.
+    /// Iterates over all connections except the session of a primary's stream.
     pub fn iter(&self) -> impl Iterator<Item = &Connection> {
         let connections = self.connections.iter().flatten().map(|connection| &**connection);
         connections.filter(|connection| !connection.client.session.modes.applies)
     }
 
-    /// A sample of about one client in `stride`.
+    /// Iterates over a sample of about one in `stride` clients.
     pub fn every(&self, stride: usize) -> impl Iterator<Item = &Connection> {
         self.connections.iter().flatten().step_by(stride).map(|connection| &**connection)
     }
 
-    /// Lets every session follow a change of users.
+    /// Refreshes every session's user after an ACL change.
     pub fn update_users(&mut self, users: &Users) {
         for connection in self.connections.iter_mut().flatten() {
             connection.client.session.update_user(users);
         }
     }
 
-    /// The next of [`SWEEP_PARTS`] parts of all clients.
+    /// Iterates over the next of [`SWEEP_PARTS`] parts of the table.
     pub fn sweep(&mut self) -> impl Iterator<Item = &mut Connection> {
-        let most = self.connections.len().div_ceil(SWEEP_PARTS);
-        next_part(&mut self.connections, &mut self.sweep_from, most)
+        let limit = self.connections.len().div_ceil(SWEEP_PARTS);
+        next_part(&mut self.connections, &mut self.sweep_from, limit)
     }
 
-    /// Up to `most` clients, behind those of the last call.
-    pub fn next_to_weigh(&mut self, most: usize) -> impl Iterator<Item = &mut Connection> {
-        next_part(&mut self.connections, &mut self.weigh_from, most)
+    /// Iterates over up to `limit` clients, continuing after those of the previous call.
+    pub fn next_to_weigh(&mut self, limit: usize) -> impl Iterator<Item = &mut Connection> {
+        next_part(&mut self.connections, &mut self.weigh_from, limit)
     }
 
-    // Turns
+    // Scheduling
 
-    /// The client has something to send, or has to be looked at, at the end of the tick.
+    /// Schedules the client to be flushed or checked at the end of the tick.
     #[inline]
     pub fn touch(&mut self, client: &mut Client) {
         if !client.output.queued {
@@ -94,7 +94,7 @@ impl ClientTable {
         }
     }
 
-    /// The same for a client that is in the table.
+    /// Schedules a flush for a client that is currently in the table.
     pub fn touch_socket(&mut self, socket: SocketId) {
         if let Some(connection) = self.get_mut(socket)
             && !std::mem::replace(&mut connection.client.output.queued, true)
@@ -103,12 +103,12 @@ impl ClientTable {
         }
     }
 
-    /// The same for clients that [`Client::push`] has marked already.
+    /// Adds clients that [`Client::push`] has already marked as queued to the flush list.
     pub fn flush_later(&mut self, sockets: impl IntoIterator<Item = SocketId>) {
         self.to_flush.extend(sockets);
     }
 
-    /// Those to be flushed now. The list goes back to [`ClientTable::end_flush`], for its memory.
+    /// Takes the flush list. Pass it back to [`ClientTable::end_flush`] so that its allocation is reused.
     #[inline]
     pub fn begin_flush(&mut self) -> Vec<SocketId> {
         std::mem::take(&mut self.to_flush)
@@ -117,12 +117,12 @@ impl ClientTable {
     #[inline]
     pub fn end_flush(&mut self, mut list: Vec<SocketId>) {
         list.clear();
-        // Those touched meanwhile belong to the next tick.
+        // Clients scheduled during the flush are handled in the next tick.
         list.append(&mut self.to_flush);
         self.to_flush = list;
     }
 
-    /// The client goes on with its input in the next tick.
+    /// Schedules the client to resume processing input in the next tick.
     pub fn schedule(&mut self, socket: SocketId) {
         self.runnable.push(socket);
     }
@@ -135,7 +135,7 @@ impl ClientTable {
         std::mem::take(&mut self.runnable)
     }
 
-    /// The client waits for room on the way to another core.
+    /// Pauses the client until the outbox to another shard has space.
     pub fn throttle(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::OUTBOX);
         self.throttled.push(client.socket);
@@ -151,13 +151,13 @@ impl ClientTable {
 
     // Output buffers
 
-    /// Gives a client without an output buffer a used one.
+    /// Gives the client a recycled output buffer if it has none.
     #[inline]
     pub fn ready_output(&mut self, client: &mut Client) {
         provide(&mut self.spare_outputs, client);
     }
 
-    /// A client that is about to be written to.
+    /// Looks up a client for writing, and gives it a recycled output buffer if it has none.
     #[inline]
     pub fn with_output(&mut self, socket: SocketId) -> Option<&mut Client> {
         let client = &mut find(&mut self.connections, socket)?.client;
@@ -165,7 +165,7 @@ impl ClientTable {
         Some(client)
     }
 
-    /// Lets `write` append to a client's output, behind the replies that other cores still owe it.
+    /// Calls `write` to append to the client's output, after any replies that are pending on other shards.
     #[inline(always)]
     pub fn write(&mut self, client: &mut Client, write: impl FnOnce(&mut Out)) {
         if client.output.replies.is_empty() {
@@ -177,12 +177,13 @@ impl ClientTable {
         self.touch(client);
     }
 
-    /// An empty buffer, a used one if there is one.
+    /// Returns an empty buffer, recycled if possible.
     pub fn take_buffer(&mut self) -> Out {
         self.spare_outputs.pop().unwrap_or_default()
     }
 
-    /// Keeps a buffer for the next client that needs one. Not if eviction made it grow: kept, it would count against `maxmemory` from now on.
+    /// Keeps a buffer for reuse. A buffer that grew because of eviction is dropped instead, because it would then count
+    /// against `maxmemory`.
     pub fn recycle(&mut self, mut buffer: Out) {
         let is_wanted = self.spare_outputs.len() < SPARE_BUFFERS && buffer.uncounted.is_empty();
         if is_wanted && buffer.buf.capacity() <= KEEP_BUFFER_BYTES {
@@ -191,7 +192,7 @@ impl ClientTable {
         }
     }
 
-    /// Frees half of the kept buffers.
+    /// Frees half of the spare buffers.
     pub fn shed(&mut self) {
         self.spare_outputs.truncate(self.spare_outputs.len() / 2);
     }
@@ -200,10 +201,10 @@ impl ClientTable {
 fn next_part<'a>(
     connections: &'a mut [Option<Box<Connection>>],
     cursor: &mut usize,
-    most: usize,
+    limit: usize,
 ) -> impl Iterator<Item = &'a mut Connection> {
     let from = if *cursor < connections.len() { *cursor } else { 0 };
-    *cursor = (from + most).min(connections.len());
+    *cursor = (from + limit).min(connections.len());
     connections[from..*cursor].iter_mut().flatten().map(|connection| &mut **connection)
 }
 

@@ -1,13 +1,14 @@
-//! Tells heavy clients from light ones by their command time.
+//! Classifies clients as heavy or light by their command execution time.
 //!
-//! A burst is what a client sends until the node has executed all of it. A client is heavy while over a third of its recent bursts are long, and for the
-//! rest of a very long one. So a single slow command, or a thread that was preempted, makes nobody heavy.
+//! A burst is the input that a client sends until the node has executed all of it. A client is heavy while over a third
+//! of its recent bursts are long, and for the remainder of a very long burst. A single slow command or a preempted
+//! thread therefore does not leave a client heavy.
 //!
-//! Invariant: a heavy client becomes light only between bursts, when none of its commands is under way.
+//! A heavy client becomes light only between bursts, when none of its commands is in flight.
 
 const LONG_BURST_NS: u64 = 40_000;
 const VERY_LONG_BURST_NS: u64 = 2_000_000;
-/// A long burst scores this much, and a short one costs 1.
+/// The score added for a long burst. A short burst subtracts 1.
 const LONG_BURST_SCORE: u8 = 2;
 const HEAVY_SCORE: u8 = 8;
 const MAX_SCORE: u8 = 12;
