@@ -1,6 +1,8 @@
-//! What one core is asked for on behalf of a command or transaction whose keys are on several cores, and the plan of who is asked for what.
+//! Check-out of keys for multi-shard commands and transactions: the request sent to each shard, and the plan that
+//! builds those requests.
 //!
-//! A [`CheckOut`] travels to the owner of its keys, comes back with their entries, and goes there again to check them in.
+//! A [`CheckOut`] travels to the shard that owns its keys, returns with their entries, and travels there again to check
+//! them in.
 
 use hashbrown::HashMap;
 
@@ -14,7 +16,8 @@ use crate::runtime::SocketId;
 use crate::slots::SlotMap;
 use crate::tracking::Readers;
 
-/// A key as the lock table knows it. Databases are not told apart, as a few commands reach into another one than the client's.
+/// Returns the lock table's identifier for a key. It ignores the database, because a few commands access a database
+/// other than the client's.
 pub fn lock_key(hash: KeyHash) -> LockKey {
     LockKey { db: 0, slot: hash.slot, hash: hash.hash }
 }
@@ -23,52 +26,52 @@ fn mode(changes: bool) -> Mode {
     if changes { Mode::Exclusive } else { Mode::Shared }
 }
 
-/// One key that travels.
+/// One key of a check-out.
 struct Key {
     db: usize,
     hash: KeyHash,
     start: usize,
     length: usize,
     changes: bool,
-    /// It was handed out as an entry, so the owner misses one.
+    /// Whether the key's entry was moved out of the owner's table.
     was_there: bool,
     lent: bool,
     visit: Borrowed,
 }
 
 pub struct CheckOut {
-    /// The transaction on the core that asks.
+    /// The transaction's index on the requesting shard.
     pub transaction: usize,
-    /// The client whose command it is.
+    /// The client that sent the command.
     pub author: SocketId,
-    /// Its core, if that is not the one that asks.
+    /// The client's shard, if it is not the requesting shard.
     pub author_core: Option<usize>,
-    /// It does not wait for a script that has run for too long.
+    /// Whether the request fails instead of waiting for a script that has exceeded its time limit.
     pub can_be_refused: bool,
-    /// Whether the owner is to wait until everything is free, or to refuse.
+    /// Whether the owner waits for busy locks instead of refusing the request.
     pub waits: bool,
-    /// The locks are held already, by the block that this is a step of.
+    /// Whether the enclosing block already holds the locks.
     pub locked: bool,
     pub claims: Claims,
     keys: Vec<Key>,
     bytes: Vec<u8>,
     /// Keys that must not have changed since they were watched.
     pub watched: Vec<Watched>,
-    /// From here on the owner's answer.
+    /// Whether the owner granted the request. This field and the following ones are the owner's response.
     pub granted: bool,
-    /// Why it has waited in vain.
+    /// The error with which the wait failed.
     pub refusal: Option<Error>,
-    /// The lock, if one was needed.
+    /// The lock ticket, if a lock was needed.
     pub ticket: Option<Ticket>,
-    /// A watched key has changed.
+    /// Whether a watched key has changed.
     pub broken: bool,
-    /// A key may have a write that is not on disk (`appendfsync always`).
+    /// Whether a key may have a write that is not on disk yet (`appendfsync always`).
     pub unsaved: bool,
-    /// What was done to the keys, for the owner to tell.
+    /// The changes made to the keys, for which the owner runs the key-change hooks.
     pub changes: Changes,
-    /// The tracking clients that have read those keys which may change.
+    /// The tracking clients that have read the writable keys.
     pub readers: HashMap<Box<[u8]>, Readers>,
-    /// A key of the owner whose waiters are to be served from here on.
+    /// A key on the owner whose blocked clients should be served next.
     pub resumes: Option<Name>,
 }
 
@@ -96,7 +99,7 @@ impl CheckOut {
         }
     }
 
-    /// One key that may change, whose lock is held.
+    /// Creates a check-out of one writable key whose lock is already held.
     pub fn of_one(author: SocketId, db: usize, hash: KeyHash, key: &[u8]) -> CheckOut {
         let mut checkout = CheckOut::new(author);
         checkout.key(db, hash, key, true);
@@ -111,7 +114,7 @@ impl CheckOut {
         self.keys.push(Key { db, hash, start, length: key.len(), changes, was_there, lent, visit });
     }
 
-    /// The same wish once more, after its entries went back.
+    /// Returns a fresh copy of the request, for a retry after its entries were returned.
     pub fn again(&self) -> CheckOut {
         let fresh = |key: &Key| Key { was_there: false, lent: false, visit: Borrowed::None, ..*key };
         CheckOut {
@@ -126,13 +129,14 @@ impl CheckOut {
         }
     }
 
-    /// The keys that may change, each with its slot.
+    /// Iterates over the writable keys, each with its slot.
     pub fn writable_keys(&self) -> impl Iterator<Item = (u16, &[u8])> {
         let writable = self.keys.iter().filter(|key| key.changes);
         writable.map(|key| (key.hash.slot, &self.bytes[key.start..key.start + key.length]))
     }
 
-    /// On the owner: takes the entries along. Those that may change go first: a key that is named twice must not be lent and then moved.
+    /// On the owner: takes the entries out of the keyspace. Writable keys go first, so that a key named twice is not
+    /// first lent and then moved.
     pub fn collect(&mut self, space: &mut Keyspace, now_ms: u64) {
         for changes in [true, false] {
             for key in self.keys.iter_mut().filter(|key| key.changes == changes) {
@@ -144,14 +148,14 @@ impl CheckOut {
         }
     }
 
-    /// On the executing core: lets the entries in.
+    /// On the executing shard: inserts the entries into the `borrowed` keyspace.
     pub fn visit(&mut self, borrowed: &mut Keyspace) {
         for key in &mut self.keys {
             borrowed.insert_borrowed(key.db, key.hash, std::mem::take(&mut key.visit), key.changes);
         }
     }
 
-    /// On the executing core: takes along what stands under the keys now.
+    /// On the executing shard: takes the keys' current entries back out of the `borrowed` keyspace.
     pub fn leave(&mut self, borrowed: &mut Keyspace) {
         for key in &mut self.keys {
             let name = &self.bytes[key.start..key.start + key.length];
@@ -159,7 +163,7 @@ impl CheckOut {
         }
     }
 
-    /// Takes over those notes that are of its keys.
+    /// Copies the change records that concern this check-out's keys.
     pub fn take_changes(&mut self, changes: &Changes) {
         for (change, key) in changes.iter() {
             if self.keys.iter().any(|own| own.db == usize::from(change.db) && own.hash == change.hash) {
@@ -168,7 +172,7 @@ impl CheckOut {
         }
     }
 
-    /// On the owner: puts everything back.
+    /// On the owner: returns all entries to the keyspace.
     pub fn put_back(&mut self, space: &mut Keyspace) {
         for key in &mut self.keys {
             let visit = std::mem::take(&mut key.visit);
@@ -182,10 +186,10 @@ impl CheckOut {
     }
 }
 
-/// What is asked of each core.
+/// The check-out request for each participating shard.
 pub type Parts = Vec<(usize, Box<CheckOut>)>;
 
-/// Who is to be asked for what.
+/// A builder that groups the keys of a transaction into one check-out per shard.
 pub struct Plan {
     slots: SlotMap,
     parts: Vec<Option<Box<CheckOut>>>,
@@ -198,9 +202,9 @@ impl Plan {
         Plan { slots: slots.clone(), parts: (0..slots.cores()).map(|_| None).collect(), author, author_core: None }
     }
 
-    /// The author is a client of that core.
-    pub fn for_client_of(self, core: usize) -> Plan {
-        Plan { author_core: Some(core), ..self }
+    /// Records which shard the requesting client is on.
+    pub fn for_client_of(self, shard_index: usize) -> Plan {
+        Plan { author_core: Some(shard_index), ..self }
     }
 
     fn part(&mut self, shard: usize) -> &mut CheckOut {
@@ -208,7 +212,7 @@ impl Plan {
         self.parts[shard].get_or_insert_with(|| Box::new(CheckOut { author_core, ..CheckOut::new(author) }))
     }
 
-    /// All keys of a command that is about to run in that database. A database that is not there has none.
+    /// Adds all keys of a command that will run in database `db`. Keys in a nonexistent database are skipped.
     pub fn command(&mut self, space: &Keyspace, command: &Command, args: &Args<'_>, db: usize) {
         for_each_claim(command, args, db, |db, key, changes| {
             if db >= space.databases() {
@@ -220,22 +224,22 @@ impl Plan {
         });
     }
 
-    /// One key that may change.
+    /// Adds one writable key.
     pub fn key(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
         self.part(self.slots.core_of(hash.slot)).key(db, hash, key, true);
     }
 
-    /// The exclusive lock of a key whose entry stays with its owner.
+    /// Adds an exclusive lock on a key whose entry stays on its owner.
     pub fn lock(&mut self, hash: KeyHash) {
         self.part(self.slots.core_of(hash.slot)).claims.add(lock_key(hash), Mode::Exclusive);
     }
 
-    /// Everything on a core.
+    /// Adds a lock on the whole of one shard.
     pub fn all_of(&mut self, shard: usize, mode: Mode) {
         self.part(shard).claims.add_all(mode);
     }
 
-    /// Everything there is.
+    /// Adds a lock on every shard.
     pub fn all(&mut self, mode: Mode) {
         (0..self.parts.len()).for_each(|shard| self.all_of(shard, mode));
     }
@@ -247,37 +251,38 @@ impl Plan {
         part.watched.push(watched);
     }
 
-    /// Whether any core but this one is asked.
+    /// Returns whether any shard other than `here` is involved.
     pub fn is_away(&self, here: usize) -> bool {
         self.parts.iter().enumerate().any(|(shard, part)| shard != here && part.is_some())
     }
 
-    /// Who asks has all the locks.
+    /// Marks all parts as already locked by the requester.
     pub fn need_no_locks(&mut self) {
         self.parts.iter_mut().flatten().for_each(|part| part.locked = true);
     }
 
-    /// By shard, ascending.
+    /// Returns the parts in ascending shard order.
     pub fn into_parts(self) -> Parts {
         self.parts.into_iter().enumerate().filter_map(|(shard, part)| part.map(|part| (shard, part))).collect()
     }
 }
 
-/// Calls `f` with database and name of each key that a command names, and whether it may change there. Of no key behind arguments that
-/// do not make sense: the handler refuses those.
+/// Calls `f` with the database and name of each key of a command, and whether the key is claimed for writing. Reports
+/// no keys if the arguments are malformed, because the handler rejects those.
 ///
-/// A command that changes a key has those that it reads for itself, too: replicas are told of the command and read them again. Were they shared, one whose
-/// time passes meanwhile would have to stay, unseen here and found there.
+/// A command that writes any key also claims its source keys exclusively, because replicas re-execute the command and
+/// read the sources again. Under a shared claim, a source that expires meanwhile could not be deleted, so it would be
+/// invisible here but visible on the replica.
 pub fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl FnMut(usize, &[u8], bool)) {
     let Ok(keys) = keys::keys(command, args) else { return };
     let writes = command.flags.has(Flags::WRITE);
-    // PFCOUNT keeps in the value what it has counted.
-    let touches_up = command.flags.has(Flags::MAY_REPLICATE);
+    // PFCOUNT caches its result in the value.
+    let updates_cache = command.flags.has(Flags::MAY_REPLICATE);
     let is_changed = |access: KeyAccess| {
         let written = writes && (!access.has(KeyAccess::RO) || access.has(KeyAccess::CHANGED));
-        written || touches_up && access.has(KeyAccess::RW)
+        written || updates_cache && access.has(KeyAccess::RW)
     };
-    let changes = (writes || touches_up) && keys.clone().any(|(_, access)| is_changed(access));
+    let changes = (writes || updates_cache) && keys.clone().any(|(_, access)| is_changed(access));
     for (index, _) in keys {
         let key = args.get(index);
         match command.name {
@@ -291,7 +296,7 @@ pub fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl
     }
 }
 
-/// Calls `f` with the lock that a command needs of each of its keys.
+/// Calls `f` with the lock that a command needs on each of its keys.
 pub fn for_each_lock(command: &Command, args: &Args<'_>, hasher: &Hasher, mut f: impl FnMut(LockKey, Mode)) {
     for_each_claim(command, args, 0, |_, key, changes| f(lock_key(hasher.hash(key)), mode(changes)));
 }

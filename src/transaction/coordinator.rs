@@ -1,38 +1,38 @@
-//! One transaction over several cores: check-out, run, check-in (design, section 7).
+//! The coordinator of one multi-shard transaction: check out, run, check in (design, section 7).
 //!
-//! Guarantees
-//! - it runs once, holding the locks of all participants, or not at all
-//! - whatever was granted is given back or checked in, also when the client goes away
-//! - it never waits for a core while it holds a higher one, so transactions cannot deadlock among each other: at first it tries all
-//!   cores at once without waiting; where that fails it keeps what lies below the first refusal and waits for the rest in
-//!   ascending order, one core after another
+//! Invariants
+//! - The transaction runs once while holding the locks of all participants, or not at all.
+//! - Every grant is given back or checked in, even if the client disconnects.
+//! - It never waits for a shard while holding a higher-numbered one, so transactions cannot deadlock each other. It
+//!   first tries all shards at once without waiting. If that fails, it keeps the shards below the first refusal and
+//!   waits for the rest one at a time, in ascending order.
 //!
-//! Relies on messages between two cores keeping their order: a core sees what is given back before it is asked again.
+//! Relies on messages between two shards staying in order, so that a shard sees a release before the next request.
 //!
-//! Sans-I/O: events in, actions out. Knows nothing of keys, entries, messages or clients. The driver carries out the actions in their
-//! order; an answer from the driver's own core may come while it does so.
+//! Sans-I/O: takes events and emits actions, and knows nothing about keys, entries, messages or clients. The driver
+//! executes the actions in order, and its own shard may answer while it does so.
 
 #[cfg(test)]
 mod tests;
 
-/// What the driver is to do.
+/// An action for the driver to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Ask this core for its locks and entries, if it can give them at once. It answers.
+    /// Request this shard's locks and entries without waiting. The shard grants or refuses them.
     Try(usize),
-    /// Ask this core for its locks and entries; it answers when it can give them.
+    /// Request this shard's locks and entries. The shard answers once it can grant them.
     Wait(usize),
-    /// Return everything unchanged to this core. It does not answer.
+    /// Return the locks and unchanged entries to this shard. There is no answer.
     GiveBack(usize),
-    /// All is here: run the handlers, then say [`Coordinator::ran`].
+    /// All grants have arrived. Run the handlers, then call [`Coordinator::ran`].
     Run,
-    /// Return the entries to this core, as they are now. It does not answer.
+    /// Return the possibly modified entries to this shard. There is no answer.
     CheckIn(usize),
     /// The transaction is over. No answer is outstanding.
     Done,
 }
 
-/// A core's answer to [`Action::Try`]. [`Action::Wait`] is refused only when the wait was called off.
+/// A shard's answer to a request. [`Action::Wait`] is refused only if the wait was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     Granted,
@@ -41,11 +41,11 @@ pub enum Answer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// All were asked at once; so many have not answered yet.
+    /// All shards were tried at once, and `unanswered` of them have not answered yet.
     Trying {
         unanswered: usize,
     },
-    /// This one was asked, and all below it are held.
+    /// Waiting for `shard`, while holding all lower-numbered participants.
     Waiting {
         shard: usize,
     },
@@ -58,14 +58,14 @@ pub struct Coordinator {
     participants: ShardSet,
     granted: ShardSet,
     phase: Phase,
-    /// The client is gone.
+    /// Whether the transaction was aborted, for example because the client disconnected.
     aborted: bool,
-    /// It ends where another would wait.
+    /// Whether the transaction gives up instead of waiting.
     only_tries: bool,
 }
 
 impl Coordinator {
-    /// Begins a transaction. Actions are appended here and in all that follows.
+    /// Starts a transaction. This method and the other event methods append to `actions`.
     pub fn start(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
         let unanswered = participants.len();
         let mut coordinator = Coordinator {
@@ -75,7 +75,7 @@ impl Coordinator {
             aborted: false,
             only_tries: false,
         };
-        // Who needs one core only may wait there at once: it holds nothing.
+        // With a single shard, the transaction can wait immediately, because it holds nothing else.
         if unanswered <= 1 {
             coordinator.go_on(actions);
         } else {
@@ -84,7 +84,8 @@ impl Coordinator {
         coordinator
     }
 
-    /// Begins one that never waits, for somebody who holds other locks: if a core refuses, it is done without having run.
+    /// Starts a transaction that never waits, for a caller that holds other locks. If a shard refuses, it finishes
+    /// without running.
     pub fn start_trying(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
         debug_assert!(!participants.is_empty());
         actions.extend(participants.iter().map(Action::Try));
@@ -96,15 +97,15 @@ impl Coordinator {
         &self.participants
     }
 
-    /// The cores whose locks and entries are here.
+    /// Returns the shards that have granted their locks and entries.
     pub fn granted(&self) -> &ShardSet {
         &self.granted
     }
 
-    /// A core has answered. Panics when it was not asked.
+    /// Handles a shard's answer. Panics if the shard was not asked.
     pub fn answer(&mut self, shard: usize, answer: Answer, actions: &mut Vec<Action>) {
         let expected = self.participants.contains(shard) && !self.granted.contains(shard);
-        assert!(expected, "shard {shard} answers what it was not asked");
+        assert!(expected, "shard {shard} answered without being asked");
         match &mut self.phase {
             Phase::Trying { unanswered } => {
                 *unanswered -= 1;
@@ -117,30 +118,30 @@ impl Coordinator {
                 }
             }
             Phase::Waiting { shard: asked } => {
-                assert_eq!(*asked, shard, "one core is asked");
-                assert!(answer == Answer::Granted || self.aborted, "it does not refuse who still wants it");
+                assert_eq!(*asked, shard, "only the awaited shard may answer");
+                assert!(answer == Answer::Granted || self.aborted, "a wait is refused only after an abort");
                 if answer == Answer::Granted {
                     self.granted.insert(shard);
                 }
                 self.go_on(actions);
             }
-            Phase::Running | Phase::Over => panic!("shard {shard} answers while nothing is asked"),
+            Phase::Running | Phase::Over => panic!("shard {shard} answered with no request outstanding"),
         }
     }
 
-    /// The handlers have run.
+    /// Reports that the handlers have run, and checks the entries in.
     pub fn ran(&mut self, actions: &mut Vec<Action>) {
-        assert_eq!(self.phase, Phase::Running, "what runs was told to");
+        assert_eq!(self.phase, Phase::Running, "the handlers run only after Action::Run");
         self.finish(Action::CheckIn, actions);
     }
 
-    /// The client is gone. What is under way is waited for, then everything is given back and nothing runs; handlers that run already
-    /// go on to their end.
+    /// Aborts the transaction because the client disconnected. Outstanding answers are awaited, then everything is
+    /// given back without running. Handlers that have already started run to completion.
     pub fn abort(&mut self) {
         self.aborted = true;
     }
 
-    /// The one core that the transaction waits for.
+    /// Returns the shard that the transaction is waiting for, if any.
     pub fn waits_for(&self) -> Option<usize> {
         match self.phase {
             Phase::Waiting { shard } => Some(shard),
@@ -148,7 +149,7 @@ impl Coordinator {
         }
     }
 
-    /// All have answered the attempt.
+    /// Continues after all shards have answered the initial attempt.
     fn tried(&mut self, actions: &mut Vec<Action>) {
         self.aborted |= self.only_tries && self.missing().is_some();
         if let Some(refused) = self.missing()
@@ -162,7 +163,7 @@ impl Coordinator {
         self.go_on(actions);
     }
 
-    /// Nothing is outstanding: the next core is asked, or the handlers run.
+    /// Requests the next missing shard, or runs the handlers. No answer may be outstanding.
     fn go_on(&mut self, actions: &mut Vec<Action>) {
         if self.aborted {
             return self.finish(Action::GiveBack, actions);
@@ -182,17 +183,17 @@ impl Coordinator {
         self.phase = Phase::Over;
     }
 
-    /// The lowest core whose locks are not here.
+    /// Returns the lowest-numbered participant that has not granted its locks.
     fn missing(&self) -> Option<usize> {
         self.participants.iter().find(|shard| !self.granted.contains(*shard))
     }
 }
 
-/// A set of shards. The first 64 take no allocation.
+/// A bit set of shards. The first 64 need no allocation.
 #[derive(Clone, Debug, Default)]
 pub struct ShardSet {
     low: u64,
-    /// Shards from 64 on, 64 in each.
+    /// The bits for shard 64 and above.
     high: Vec<u64>,
 }
 
@@ -224,7 +225,7 @@ impl ShardSet {
         self.words().all(|word| word == 0)
     }
 
-    /// The shards, ascending.
+    /// Iterates over the shards in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
         self.words().enumerate().flat_map(|(at, word)| {
             let following = |rest: &u64| rest.checked_sub(1).map(|less| rest & less);
@@ -234,7 +235,7 @@ impl ShardSet {
         })
     }
 
-    /// Drops this shard and all above it.
+    /// Removes `shard` and all higher-numbered shards.
     fn keep_below(&mut self, shard: usize) {
         let words = std::iter::once(&mut self.low).chain(&mut self.high);
         for (at, word) in words.enumerate().skip(shard / BITS) {

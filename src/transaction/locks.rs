@@ -1,17 +1,18 @@
-//! The lock table of one core: which keys are locked, and who waits for them.
+//! The lock table of one shard: which keys are locked, and which requests wait for them.
 //!
 //! Invariants
-//! - a key has either one exclusive holder or any number of shared ones; so has the shard as a whole
-//! - a request asks for everything it needs of this core in one step, and gets it when all that arrived before it and conflicts
-//!   with it has left. So a request only ever waits for earlier ones: nothing deadlocks within a core, and nobody starves
-//! - nobody overtakes a waiting request that it conflicts with: a reader behind a waiting writer waits
-//! - a key is in the table only while somebody holds it or waits for it
+//! - A key has one exclusive holder or any number of shared holders. The same applies to the lock on the whole shard.
+//! - A request claims everything that it needs on this shard in one step, and is granted once all earlier conflicting
+//!   requests have left. It waits only for earlier requests, so there is no deadlock or starvation within a shard.
+//! - No request overtakes a conflicting waiter: a reader that arrives after a waiting writer also waits.
+//! - A key is in the table only while a request holds it or waits for it.
 //!
-//! In what order the locks of several cores are taken is for [`coordinator`](crate::transaction::coordinator).
+//! The [`coordinator`](crate::transaction::coordinator) decides the order of locking across shards.
 //!
 //! Each waiting request belongs to one client's command, so `maxclients` bounds the queues.
 //!
-//! Sans-I/O: knows nothing of commands, messages or entries. What a request is for is the `W` that comes back when it is granted.
+//! Sans-I/O: knows nothing about commands, messages or entries. `W` is the caller's context for a request, returned
+//! when the request is granted.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -24,7 +25,7 @@ mod model;
 #[cfg(test)]
 mod tests;
 
-/// A key, as locks know it: a collision of hashes only makes two keys wait for each other.
+/// The identifier of a key in the lock table. A hash collision only makes two keys share a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockKey {
     pub db: u16,
@@ -33,13 +34,14 @@ pub struct LockKey {
 }
 
 impl Hash for LockKey {
-    /// The key's own hash is seeded and well mixed; the slot follows from the same bytes.
+    /// Reuses the key's hash, which is already seeded and well mixed. The slot is derived from the same bytes and adds
+    /// nothing.
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.hash ^ u64::from(self.db).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     }
 }
 
-/// Passes a [`LockKey`]'s hash through.
+/// A hasher that passes a [`LockKey`]'s hash through unchanged.
 #[derive(Clone, Copy, Default)]
 struct Hashed(u64);
 
@@ -59,14 +61,14 @@ impl Hasher for Hashed {
     }
 }
 
-/// How something is locked. The stronger is the greater.
+/// A lock mode. The stronger mode compares greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
     Shared,
     Exclusive,
 }
 
-/// What a request wants of one core.
+/// The locks that a request needs on one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
     keys: Vec<(LockKey, Mode)>,
@@ -82,27 +84,27 @@ impl Claims {
         Claims { keys: vec![(key, mode)], whole: None }
     }
 
-    /// All keys of the core, present or not.
+    /// Claims the whole shard, including keys that do not exist.
     pub fn all(mode: Mode) -> Claims {
         Claims { keys: Vec::new(), whole: Some(mode) }
     }
 
-    /// Adds a key. Of a key that is added twice the stronger mode counts.
+    /// Adds a key. If a key is added twice, the stronger mode applies.
     pub fn add(&mut self, key: LockKey, mode: Mode) {
         self.keys.push((key, mode));
     }
 
-    /// Adds all keys of the core. Of two modes the stronger counts.
+    /// Adds a claim on the whole shard. If there already is one, the stronger mode applies.
     pub fn add_all(&mut self, mode: Mode) {
         self.whole = self.whole.max(Some(mode));
     }
 
-    /// The keys in the order they were added.
+    /// Returns the keys in the order in which they were added.
     pub fn keys(&self) -> &[(LockKey, Mode)] {
         &self.keys
     }
 
-    /// How the shard as a whole is claimed.
+    /// Returns the mode in which the whole shard is claimed, if it is.
     pub fn whole(&self) -> Option<Mode> {
         self.whole
     }
@@ -111,7 +113,7 @@ impl Claims {
         self.keys.is_empty() && self.whole.is_none()
     }
 
-    /// Empties it for reuse.
+    /// Removes all claims and keeps the allocation.
     pub fn clear(&mut self) {
         self.keys.clear();
         self.whole = None;
@@ -126,16 +128,16 @@ impl Claims {
     }
 }
 
-/// What matters of a request to those that claim the whole shard.
+/// The properties of a request that determine conflicts with whole-shard locks.
 #[derive(Clone, Copy, Debug)]
 struct Reach {
     whole: Option<Mode>,
-    /// Claims anything exclusively.
+    /// Whether the request has any exclusive claim.
     writes: bool,
 }
 
 impl Reach {
-    /// Whether one of two requests cannot run beside the other because it claims the whole shard.
+    /// Returns whether two requests conflict because one of them claims the whole shard.
     fn conflicts(self, other: Reach) -> bool {
         let covers = |a: Reach, b: Reach| match a.whole {
             Some(Mode::Exclusive) => true,
@@ -146,7 +148,7 @@ impl Reach {
     }
 }
 
-/// Names one request of one table, from when it was made until it is released or cancelled; never used again.
+/// A handle to one request in one table, valid until the request is released or cancelled. Tickets are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
     index: u32,
@@ -154,22 +156,22 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// When the request came, among all of its table. Counts on, also with [`LockTable::next_arrival`].
+    /// Returns the request's arrival number, from the same sequence as [`LockTable::next_arrival`].
     pub fn arrival(self) -> u64 {
         self.arrival
     }
 }
 
-/// What became of a request.
+/// The immediate result of a lock request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Acquired<W> {
-    /// It holds everything it asked for.
+    /// The request holds all its locks.
     Now(Ticket, W),
-    /// It waits: a later release or cancellation grants it.
+    /// The request is queued. A later release or cancellation grants it.
     Later(Ticket),
 }
 
-/// One key that is held. Those in the queue wait for it; the first of them conflicts with who holds it.
+/// The lock on one key, with its queue of waiters. The first waiter conflicts with the current holders.
 #[derive(Default)]
 struct KeyLock {
     readers: u32,
@@ -182,7 +184,7 @@ impl KeyLock {
         !self.writer && (mode == Mode::Shared || self.readers == 0)
     }
 
-    /// A newcomer holds the key, or queues for it. Whether it holds it.
+    /// Gives a new request the lock or queues it. Returns whether it got the lock.
     fn enter(&mut self, index: u32, mode: Mode) -> bool {
         let free = self.queue.is_empty() && self.is_free_for(mode);
         if free {
@@ -212,28 +214,28 @@ impl KeyLock {
     }
 }
 
-/// One request, or a place for one.
+/// An entry in the request slab, which may be vacant.
 struct Request<W> {
-    /// `None`: the place is free.
+    /// The arrival number, or `None` if the entry is vacant.
     arrival: Option<u64>,
-    /// Each key once, in descending order. Keeps its memory for the next request in this place.
+    /// The distinct keys, in descending order. The allocation is reused by the entry's next request.
     keys: Vec<(LockKey, Mode)>,
     reach: Reach,
-    /// How many of its keys it does not hold yet, and how many earlier requests it conflicts with because either claims the whole
-    /// shard. It is granted at zero.
+    /// The number of keys not held yet, plus the number of earlier requests that conflict through a whole-shard claim.
+    /// The request is granted when this reaches zero.
     missing: usize,
-    /// While it waits.
+    /// The caller's context, while the request waits.
     waiter: Option<W>,
 }
 
-/// Places, keys and claims beyond so many are given back when the table falls idle.
+/// The capacity for requests, keys and claims that is retained when the table becomes idle.
 const KEPT: usize = 1024;
 
 pub struct LockTable<W> {
     keys: HashMap<LockKey, KeyLock, BuildHasherDefault<Hashed>>,
     requests: Vec<Request<W>>,
     free: Vec<u32>,
-    /// Requests so far, and what else has a place among them.
+    /// The last arrival number, counting requests and calls of [`LockTable::next_arrival`].
     arrivals: u64,
     active: usize,
     waiting: usize,
@@ -260,13 +262,13 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// Nothing is held and nobody waits.
+    /// Returns whether no request holds or waits for a lock.
     #[inline]
     pub fn is_idle(&self) -> bool {
         self.active == 0
     }
 
-    /// Requests that hold or wait for something.
+    /// Returns the number of requests that hold or wait for locks.
     pub fn len(&self) -> usize {
         self.active
     }
@@ -275,23 +277,24 @@ impl<W> LockTable<W> {
         self.active == 0
     }
 
-    /// Requests that wait.
+    /// Returns the number of waiting requests.
     pub fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// Keys that are held or waited for by name.
+    /// Returns the number of keys that are individually locked or awaited.
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// The place of something among the requests, by when it came.
+    /// Allocates the next arrival number, so that another event can be ordered among the requests.
     pub fn next_arrival(&mut self) -> u64 {
         self.arrivals += 1;
         self.arrivals
     }
 
-    /// Whether a request for this key alone would be granted at once: nobody that conflicts holds it or waits for it.
+    /// Returns whether a request for only this key would be granted immediately, because no conflicting request holds
+    /// it or waits for it.
     #[inline]
     pub fn is_free(&self, key: LockKey, mode: Mode) -> bool {
         if self.is_idle() {
@@ -301,30 +304,30 @@ impl<W> LockTable<W> {
         self.conflicts_over_shard(reach) == 0 && self.is_key_free(key, mode)
     }
 
-    /// Whether a request that was granted holds this key exclusively, by name or with the whole shard.
+    /// Returns whether `ticket` is granted and holds this key exclusively, individually or through the whole shard.
     pub fn covers(&self, ticket: Ticket, key: LockKey) -> bool {
         let Some(request) = self.request(ticket).filter(|request| request.missing == 0) else { return false };
         let named = || request.keys.binary_search_by(|(own, _)| key.cmp(own)).map(|at| request.keys[at].1);
         request.reach.whole == Some(Mode::Exclusive) || named() == Ok(Mode::Exclusive)
     }
 
-    /// Whether somebody holds this key exclusively, by name or with the whole shard.
+    /// Returns whether any request holds this key exclusively, individually or through the whole shard.
     pub fn is_exclusive(&self, key: LockKey) -> bool {
         self.keys.get(&key).is_some_and(|lock| lock.writer) || self.is_held_whole()
     }
 
-    /// Whether somebody holds the whole shard exclusively.
+    /// Returns whether any request holds the whole shard exclusively.
     pub fn is_held_whole(&self) -> bool {
         let holds = |request: &Request<W>| request.missing == 0 && request.reach.whole == Some(Mode::Exclusive);
         self.whole.iter().any(|place| holds(&self.requests[*place as usize]))
     }
 
-    /// Whether a request has not been released or cancelled yet.
+    /// Returns whether a request has not been released or cancelled yet.
     pub fn contains(&self, ticket: Ticket) -> bool {
         self.request(ticket).is_some()
     }
 
-    /// The requests that wait for this one, which may be waiting itself.
+    /// Iterates over the requests that wait for `ticket`, which may itself be waiting.
     pub fn waiting_for(&self, ticket: Ticket) -> impl Iterator<Item = (Ticket, &W)> {
         self.requests.iter().enumerate().filter_map(move |(index, request)| {
             let (first, waiter) = (self.request(ticket)?, request.waiter.as_ref()?);
@@ -338,7 +341,7 @@ impl<W> LockTable<W> {
         })
     }
 
-    /// Locks everything, or nothing. Never waits, and does not overtake those who do.
+    /// Acquires all locks or none. Never waits, and never overtakes a waiting request.
     pub fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
         let free = self.is_idle()
             || self.conflicts_over_shard(claims.reach()) == 0
@@ -347,11 +350,14 @@ impl<W> LockTable<W> {
             return None;
         }
         let ticket = self.enter(claims);
-        debug_assert_eq!(self.requests[ticket.index as usize].missing, 0, "granted, for all it claims was free");
+        debug_assert_eq!(
+            self.requests[ticket.index as usize].missing, 0,
+            "a request whose claims are all free is granted"
+        );
         Some(ticket)
     }
 
-    /// Locks everything at once, or queues for all of it. The waiter comes back with the grant.
+    /// Acquires all locks immediately, or queues for them. `waiter` is returned with the grant.
     pub fn acquire(&mut self, claims: &Claims, waiter: W) -> Acquired<W> {
         let ticket = self.enter(claims);
         let request = &mut self.requests[ticket.index as usize];
@@ -363,16 +369,16 @@ impl<W> LockTable<W> {
         Acquired::Later(ticket)
     }
 
-    /// Gives up what a granted request holds. Appends those that may go now, in the order in which they arrived; they hold their
-    /// locks from now on. Panics if the ticket names no granted request: its locks would be someone else's.
+    /// Releases a granted request's locks. Requests that are granted as a result are appended to `granted` in arrival
+    /// order. Panics if the ticket is not a granted request, because that would release another request's locks.
     pub fn release(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) {
         let request = self.request(ticket).expect("a lock is released once");
         assert!(request.waiter.is_none(), "a request that waits is cancelled, not released");
         self.leave(ticket, granted);
     }
 
-    /// Ends a request that waits; who waited for it alone may go, as after a release. `None` when it does not wait: it was granted before,
-    /// and is to be released.
+    /// Cancels a waiting request and grants any requests that waited only for it. Returns `None` if the request is not
+    /// waiting: it has been granted and must be released instead.
     pub fn cancel(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) -> Option<W> {
         self.request(ticket)?.waiter.as_ref()?;
         self.waiting -= 1;
@@ -387,7 +393,7 @@ impl<W> LockTable<W> {
         self.keys.get(&key).is_none_or(|lock| lock.queue.is_empty() && lock.is_free_for(mode))
     }
 
-    /// How many requests a newcomer has to wait for because one of the two claims the whole shard.
+    /// Counts the requests that a new request conflicts with because either of them claims the whole shard.
     #[inline]
     fn conflicts_over_shard(&self, reach: Reach) -> usize {
         let conflicts = |request: &&Request<W>| request.arrival.is_some() && reach.conflicts(request.reach);
@@ -398,7 +404,7 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// Takes a request in: on each of its keys it holds, or queues.
+    /// Registers a request, which locks or queues for each of its keys.
     fn enter(&mut self, claims: &Claims) -> Ticket {
         let reach = claims.reach();
         let mut missing = self.conflicts_over_shard(reach);
@@ -418,7 +424,7 @@ impl<W> LockTable<W> {
         Ticket { index, arrival }
     }
 
-    /// A free place for a request.
+    /// Returns the index of a vacant request entry.
     fn place(&mut self) -> u32 {
         self.free.pop().unwrap_or_else(|| {
             let reach = Reach { whole: None, writes: false };
@@ -427,7 +433,7 @@ impl<W> LockTable<W> {
         })
     }
 
-    /// Takes a request out, and lets those go who waited for it alone.
+    /// Removes a request and grants the requests that waited only for it.
     fn leave(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) -> Option<W> {
         let first = granted.len();
         let request = &mut self.requests[ticket.index as usize];
@@ -452,10 +458,10 @@ impl<W> LockTable<W> {
         waiter
     }
 
-    /// `waited`: it may still be in the key's queue.
+    /// Removes a request from one key. If `waited` is set, the request may still be in the key's queue.
     fn leave_key(&mut self, key: LockKey, index: u32, mode: Mode, waited: bool, granted: &mut Vec<(Ticket, W)>) {
         let Entry::Occupied(mut entry) = self.keys.entry(key) else {
-            unreachable!("a key is in the table as long as someone holds it or waits for it");
+            unreachable!("a key is in the table while a request holds it or waits for it");
         };
         let lock = entry.get_mut();
         let queued = if waited { lock.queue.iter().position(|(waiting, _)| *waiting == index) } else { None };
@@ -475,26 +481,26 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// Those that came later, and conflicted with this one because one of the two claims the whole shard, are a step nearer.
+    /// Resolves one conflict for each later request that conflicted with `gone` through a whole-shard claim.
     fn leave_shard(&mut self, gone: Ticket, reach: Reach, granted: &mut Vec<(Ticket, W)>) {
         if self.whole.is_empty() {
             return;
         }
         let LockTable { whole, requests, waiting, .. } = self;
-        let mut tell = |index: u32, request: &mut Request<W>| {
+        let mut resolve = |index: u32, request: &mut Request<W>| {
             if request.arrival > Some(gone.arrival) && reach.conflicts(request.reach) {
                 arrive(request, index, waiting, granted);
             }
         };
         if reach.whole.is_none() {
-            whole.iter().for_each(|index| tell(*index, &mut requests[*index as usize]));
+            whole.iter().for_each(|index| resolve(*index, &mut requests[*index as usize]));
             return;
         }
         whole.retain(|index| *index != gone.index);
-        requests.iter_mut().enumerate().for_each(|(index, request)| tell(index as u32, request));
+        requests.iter_mut().enumerate().for_each(|(index, request)| resolve(index as u32, request));
     }
 
-    /// Nothing is locked: what a large request left behind goes. Old tickets stay invalid, for arrivals count on.
+    /// Frees the excess capacity of an idle table. Old tickets stay invalid, because arrival numbers keep increasing.
     fn rest(&mut self) {
         debug_assert!(self.keys.is_empty() && self.whole.is_empty() && self.waiting == 0);
         if self.keys.capacity() > 2 * KEPT {
@@ -507,18 +513,19 @@ impl<W> LockTable<W> {
     }
 }
 
-/// One thing less that a request waits for.
+/// Resolves one of a request's conflicts, and grants the request if it was the last.
 fn arrive<W>(request: &mut Request<W>, index: u32, waiting: &mut usize, granted: &mut Vec<(Ticket, W)>) {
     request.missing -= 1;
     if request.missing == 0 {
-        let waiter = request.waiter.take().expect("only a request that waits lacks something");
-        let arrival = request.arrival.expect("those who left are in no queue");
+        let waiter = request.waiter.take().expect("a request with conflicts is waiting");
+        let arrival = request.arrival.expect("a removed request is in no queue");
         *waiting -= 1;
         granted.push((Ticket { index, arrival }, waiter));
     }
 }
 
-/// The keys that a request has to lock by name: each once, in its strongest mode, and none that its hold on the whole shard covers.
+/// Collects the keys that a request must lock individually: each key once, in its strongest mode, unless the request's
+/// whole-shard claim covers it.
 fn collect_keys(claims: &Claims, keys: &mut Vec<(LockKey, Mode)>) {
     let covered = |mode: Mode| claims.whole.is_some_and(|whole| whole >= mode);
     keys.extend(claims.keys.iter().filter(|(_, mode)| !covered(*mode)));

@@ -1,9 +1,10 @@
-//! The tables and state machines that make commands atomic over cores: key locks, the order in which a transaction takes those of several cores, the
+//! The tables and state machines that make commands atomic across shards: key locks, cross-shard lock ordering,
 //! check-out of entries, versions for WATCH, and the queues of blocked clients.
 //!
-//! Guarantee: no deadlock and no starvation. Within a core a request waits only for earlier ones ([`locks`]); over cores, in one order ([`coordinator`]).
+//! There is no deadlock and no starvation. Within a shard, a request waits only for earlier requests ([`locks`]).
+//! Across shards, waits happen in one fixed order ([`coordinator`]).
 //!
-//! Sans-I/O: knows neither sessions nor messages. `shard/transactions/` drives it.
+//! Sans-I/O: knows nothing about sessions or messages. `shard/transactions/` drives it.
 
 pub mod checkout;
 pub mod coordinator;

@@ -1,17 +1,19 @@
-//! Who waits for which keys: the queues of blocked commands on the core that owns the keys.
+//! The queues of blocked commands, kept per key on the shard that owns the key.
 //!
 //! Invariants
-//! - a command stands once in the queue of each of its keys, behind all that came before it
-//! - a key has at most one *round* at a time: its waiters are offered the key one after another, each at most once a round, while
-//!   its lock is held for the round. What waits behind one that took the value gets its chance in the same round
-//! - who only reads the value leaves it as it was, and so may be served with one of its core that stands before it
-//! - a round may go on without the lock while one waiter gets hold of another key that it needs; nobody else has a turn meanwhile
-//! - a queue exists only while somebody waits in it or its round is on
+//! - A command appears once in the queue of each of its keys, in arrival order.
+//! - A key has at most one *round* at a time. A round holds the key's lock and offers the key to its waiters in order,
+//!   each at most once. After one waiter takes a value, later waiters get their turn in the same round.
+//! - A read-only waiter leaves the value unchanged, so it may be served together with an earlier reader from the same
+//!   shard.
+//! - A round may continue without the lock while one waiter acquires another key that it needs. No other waiter gets a
+//!   turn meanwhile.
+//! - A queue exists only while it has waiters or an active round.
 //!
-//! Bounded by the blocked clients and the keys of their commands. Nothing here looks through all waiters of a key, or all keys of a waiter, for one of
-//! them: there may be a hundred thousand of either.
+//! The size is bounded by the blocked clients and the keys of their commands. Finding one waiter never scans all
+//! waiters of a key or all keys of a waiter, because there may be a hundred thousand of either.
 //!
-//! Sans-I/O: knows nothing of locks, values or messages. Whether a key has what a waiter wants is an input.
+//! Sans-I/O: knows nothing about locks, values or messages. Whether a key satisfies a waiter is an input.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -25,7 +27,7 @@ use crate::runtime::SocketId;
 #[cfg(test)]
 mod tests;
 
-/// A key of this core. Names are ordered by slot first.
+/// The identifier of a key on this shard. Identifiers sort by slot first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name {
     pub slot: u16,
@@ -43,12 +45,12 @@ impl Name {
     }
 }
 
-/// A blocked command: its client, and which of the commands it has blocked with.
+/// The identifier of a blocked command: its client and a serial number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
     pub core: usize,
     pub socket: SocketId,
-    /// Never used twice by a core.
+    /// A number that the client's shard never reuses.
     pub serial: u64,
 }
 
@@ -56,27 +58,27 @@ pub struct Waiter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Turn {
     pub waiter: Waiter,
-    /// Which argument of its command the key is.
+    /// The index of the key among the command's arguments.
     pub argument: usize,
 }
 
-/// What a command waits for a key to be.
+/// The condition that a blocked command waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Want {
     pub kind: Kind,
-    /// It is served, too, when the key is gone or holds another type.
+    /// Whether the command is also served when the key is deleted or changes type.
     pub wakes_when_gone: bool,
-    /// What a value of that kind must have.
+    /// The content that a value of type `kind` must have.
     pub news: News,
 }
 
 impl Want {
-    /// Whether a key that holds a value of this kind, or none, is worth a turn.
+    /// Returns whether the waiter gets a turn when the key holds a value of type `kind`, or no value.
     fn is_met_by(&self, kind: Option<Kind>) -> bool {
         kind == Some(self.kind) || self.wakes_when_gone
     }
 
-    /// Whether it leaves the value as it is.
+    /// Returns whether the waiter leaves the value unchanged.
     fn only_reads(&self) -> bool {
         matches!(self.news, News::After(_))
     }
@@ -89,20 +91,20 @@ struct Waiting {
 
 struct Queue {
     key: Box<[u8]>,
-    /// By arrival. Any of them may go at any time.
+    /// The waiters, keyed by arrival number. Any of them may leave at any time.
     waiting: BTreeMap<u64, Waiting>,
-    /// A round is on, and all that arrived up to here have had their turn.
+    /// During a round, the arrival number of the last waiter that had its turn.
     round: Option<u64>,
 }
 
 impl Queue {
-    /// Those that arrived after this one.
+    /// Iterates over the waiters that arrived after `arrival`.
     fn behind(&self, arrival: u64) -> impl Iterator<Item = (&u64, &Waiting)> {
         self.waiting.range((Bound::Excluded(arrival), Bound::Unbounded))
     }
 }
 
-/// The queue of a key that has got another core.
+/// The queue of a key that is moving to another shard.
 pub struct MovedQueue {
     name: Name,
     queue: Queue,
@@ -117,33 +119,34 @@ impl MovedQueue {
 #[derive(Default)]
 pub struct WaiterTable {
     queues: HashMap<Name, Queue>,
-    /// In which queues a waiter stands, and its arrival in each.
+    /// For each waiter, the queues that it is in and its arrival number in each.
     places: HashMap<Waiter, Vec<(Name, u64)>>,
     arrivals: u64,
 }
 
 impl WaiterTable {
-    /// Nobody waits and no round is on.
+    /// Returns whether there are no waiters and no active rounds.
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
 
-    /// Keys that somebody waits for.
+    /// Returns the number of keys that have waiters.
     pub fn keys(&self) -> usize {
         self.queues.values().filter(|queue| !queue.waiting.is_empty()).count()
     }
 
-    /// Those of them that somebody waits for who is served as well when the key is gone.
+    /// Returns the number of keys with a waiter that is also served when the key is deleted.
     pub fn keys_to_go(&self) -> usize {
         let is_one = |queue: &&Queue| queue.waiting.values().any(|waiting| waiting.want.wakes_when_gone);
         self.queues.values().filter(is_one).count()
     }
 
-    /// A command waits for a key. Nobody else's is entered among the keys of one command. The first of several arguments that name the key counts.
+    /// Queues a command for a key. All keys of one command must be added consecutively. If several arguments name the
+    /// same key, the first one counts.
     pub fn wait(&mut self, name: Name, key: &[u8], turn: Turn, want: Want) {
         let fresh = || Queue { key: key.into(), waiting: BTreeMap::new(), round: None };
         let queue = self.queues.entry(name).or_insert_with(fresh);
-        // Whoever stands here already stands last.
+        // If the waiter is already in this queue, it is the last entry.
         if queue.waiting.last_key_value().is_some_and(|(_, last)| last.turn.waiter == turn.waiter) {
             return;
         }
@@ -152,7 +155,7 @@ impl WaiterTable {
         self.places.entry(turn.waiter).or_default().push((name, self.arrivals));
     }
 
-    /// A command waits no more: it was served, or gave up.
+    /// Removes a command from all its queues, after it was served or gave up.
     pub fn leave(&mut self, waiter: Waiter) {
         for (name, arrival) in self.places.remove(&waiter).unwrap_or_default() {
             if let Some(queue) = self.queues.get_mut(&name) {
@@ -162,31 +165,33 @@ impl WaiterTable {
         }
     }
 
-    /// The key of this name, if anybody waits for it or its round is on.
+    /// Returns the key's bytes, if it has waiters or an active round.
     pub fn key(&self, name: Name) -> Option<&[u8]> {
         self.queues.get(&name).map(|queue| &*queue.key)
     }
 
-    /// Whether anybody waits for a value of this kind, or for there to be none, and no round is on that will see to it.
+    /// Returns whether the key needs a new round: no round is active, and a waiter accepts a value of type `kind`
+    /// (`None` for a missing key).
     pub fn is_wanted(&self, name: Name, kind: Option<Kind>) -> bool {
         let wants =
             |queue: &Queue| queue.round.is_none() && queue.waiting.values().any(|waiting| waiting.want.is_met_by(kind));
         self.queues.get(&name).is_some_and(wants)
     }
 
-    /// The names of all keys of a database that somebody waits for.
+    /// Returns all keys of a database that have a queue.
     pub fn in_database(&self, db: usize) -> Vec<Name> {
         self.queues.keys().filter(|name| name.db == db).copied().collect()
     }
 
-    /// Begins a round, with the lock of the key held. `false`: nobody waits, or one is on.
+    /// Starts a round. The caller must hold the key's lock. Returns false if the key has no waiters or a round is
+    /// already active.
     pub fn begin_round(&mut self, name: Name) -> bool {
         let Some(queue) = self.queues.get_mut(&name).filter(|queue| queue.round.is_none()) else { return false };
         queue.round = Some(0);
         true
     }
 
-    /// Whose turn is next, now that the key holds this value of this kind, or none. `None` ends the round.
+    /// Returns the next waiter to serve, given the key's current type and value. Returning `None` ends the round.
     pub fn next_turn(&mut self, name: Name, kind: Option<Kind>, value: &Seen<'_>) -> Option<Turn> {
         let is_worth_it = |want: &Want| want.is_met_by(kind) && want.news.is_in(value);
         let queue = self.queues.get_mut(&name)?;
@@ -197,8 +202,9 @@ impl WaiterTable {
         next.map(|(_, turn)| turn)
     }
 
-    /// Who can be served together with the one whose turn it is, as all of them only read: some of the same core that have news, up to `most`.
-    pub fn fellow_readers(&self, name: Name, turn: Turn, value: &Seen<'_>, most: usize) -> Vec<Turn> {
+    /// If the current waiter only reads, returns up to `limit` later read-only waiters from the same shard that `value`
+    /// satisfies, to be served with it.
+    pub fn fellow_readers(&self, name: Name, turn: Turn, value: &Seen<'_>, limit: usize) -> Vec<Turn> {
         let Some((queue, arrival)) = self.queues.get(&name).and_then(|queue| Some((queue, queue.round?))) else {
             return Vec::new();
         };
@@ -208,10 +214,10 @@ impl WaiterTable {
         let readers = queue.behind(arrival).map(|(_, waiting)| waiting);
         let fellows =
             readers.filter(|waiting| waiting.turn.waiter.core == turn.waiter.core && waiting.want.only_reads());
-        fellows.filter(|waiting| waiting.want.news.is_in(value)).map(|waiting| waiting.turn).take(most).collect()
+        fellows.filter(|waiting| waiting.want.news.is_in(value)).map(|waiting| waiting.turn).take(limit).collect()
     }
 
-    /// Ends a round before everybody has had a turn.
+    /// Ends a round before all waiters have had a turn.
     pub fn break_off(&mut self, name: Name) {
         if let Some(queue) = self.queues.get_mut(&name) {
             queue.round = None;
@@ -219,7 +225,7 @@ impl WaiterTable {
         }
     }
 
-    /// Takes out the queues of these slots. No round is on.
+    /// Removes and returns the queues of these slots. No round may be active.
     pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<MovedQueue> {
         let taken = self.queues.extract_if(|name, _| slots.contains(&name.slot));
         let taken: Vec<MovedQueue> = taken.map(|(name, queue)| MovedQueue { name, queue }).collect();
@@ -232,7 +238,7 @@ impl WaiterTable {
         taken
     }
 
-    /// Takes in queues that were another core's. Everybody keeps their place.
+    /// Adds queues from another shard, preserving the order of their waiters.
     pub fn take_in(&mut self, queues: Vec<MovedQueue>) {
         for MovedQueue { name, queue } in queues {
             for Waiting { turn, want } in queue.waiting.into_values() {

@@ -1,7 +1,8 @@
-//! WATCH: versions of the keys that somebody watches, on the core that owns them.
+//! WATCH: the versions of watched keys, kept on the shard that owns them.
 //!
-//! A client remembers the version a key had when it began to watch it, and EXEC (`multi.rs`) compares under the locks of its keys. Versions come from one
-//! counter of the core, so a key that was forgotten and watched again never has an old one.
+//! A client stores a key's version when it starts watching, and EXEC (`multi.rs`) compares the versions while holding
+//! the keys' locks. Versions come from one counter per shard, so a key that is unwatched and watched again never
+//! repeats an old version.
 
 use std::ops::Range;
 
@@ -16,9 +17,9 @@ pub struct Watched {
     pub db: usize,
     pub hash: KeyHash,
     pub key: Box<[u8]>,
-    /// Zero until its owner has told.
+    /// The key's version at the time of WATCH, or 0 until the owning shard has reported it.
     pub version: u64,
-    /// On a replica: its time had passed already, and its primary had not removed it.
+    /// On a replica, whether the key had already expired but the primary had not deleted it yet.
     pub expired: bool,
 }
 
@@ -37,12 +38,12 @@ impl WatchList {
         self.keys.is_empty()
     }
 
-    /// Whether the key is watched in its database already.
+    /// Returns whether the key is already watched in its database.
     pub fn contains(&self, watched: &Watched) -> bool {
         self.keys.find(hash_of(watched), |known| known.is_same_key(watched)).is_some()
     }
 
-    /// Adds a key, if it is not there.
+    /// Adds a key unless it is already watched.
     pub fn insert(&mut self, watched: Watched) {
         let entry = self.keys.entry(hash_of(&watched), |known| known.is_same_key(&watched), hash_of);
         if let Entry::Vacant(place) = entry {
@@ -50,7 +51,7 @@ impl WatchList {
         }
     }
 
-    /// Empties the list.
+    /// Removes and returns all keys.
     pub fn take(&mut self) -> Vec<Watched> {
         std::mem::take(&mut self.keys).into_iter().collect()
     }
@@ -62,7 +63,7 @@ impl Watched {
     }
 }
 
-/// One key may be watched in every database.
+/// Hashes the key with its database, because the same name may be watched in several databases.
 fn hash_of(watched: &Watched) -> u64 {
     watched.hash.hash ^ (watched.db as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -72,13 +73,13 @@ struct Version {
     watchers: usize,
 }
 
-/// Versions of keys that have got another core.
+/// The versions of keys that are moving to another shard.
 pub struct MovedVersions {
     keys: Vec<((usize, u16, u64), Version)>,
     last: u64,
 }
 
-/// The watched keys of one core. Bounded by what clients hold in their own lists.
+/// The watched keys of one shard. Its size is bounded by the clients' watch lists.
 #[derive(Default)]
 pub struct WatchTable {
     keys: HashMap<(usize, u16, u64), Version>,
@@ -98,7 +99,7 @@ impl WatchTable {
         self.keys.len()
     }
 
-    /// One more client watches the key: its version now.
+    /// Adds a watcher to the key and returns its current version.
     pub fn watch(&mut self, db: usize, hash: KeyHash) -> u64 {
         self.last += 1;
         let version = self.keys.entry(name(db, hash)).or_insert(Version { version: self.last, watchers: 0 });
@@ -106,7 +107,7 @@ impl WatchTable {
         version.version
     }
 
-    /// One client less.
+    /// Removes one watcher from the key.
     pub fn unwatch(&mut self, db: usize, hash: KeyHash) {
         if let Some(version) = self.keys.get_mut(&name(db, hash)) {
             version.watchers -= 1;
@@ -127,18 +128,18 @@ impl WatchTable {
         self.keys.get(&name(watched.db, watched.hash)).is_some_and(|version| version.version == watched.version)
     }
 
-    /// Takes out the versions of the keys in these slots.
+    /// Removes and returns the versions of the keys in these slots.
     pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedVersions {
         MovedVersions { keys: self.keys.extract_if(|(_, slot, _), _| slots.contains(slot)).collect(), last: self.last }
     }
 
-    /// Takes in versions of another core. Those to come are higher than all of both.
+    /// Adds versions from another shard. Future versions are higher than any that either shard has issued.
     pub fn take_in(&mut self, versions: MovedVersions) {
         self.last = self.last.max(versions.last);
         self.keys.extend(versions.keys);
     }
 
-    /// The watched keys of a database, for what changes all of it at once.
+    /// Returns the watched keys of a database, for commands that change the whole database.
     pub fn in_database(&self, db: usize) -> Vec<KeyHash> {
         let keys = self.keys.keys().filter(|(of, _, _)| *of == db);
         keys.map(|(_, slot, hash)| KeyHash { slot: *slot, hash: *hash }).collect()

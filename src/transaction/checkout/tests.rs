@@ -1,7 +1,8 @@
-//! A handler touches the keys that its command claims, and changes those that it claims to change.
+//! Checks that every command handler accesses only the keys that it claims, and writes only those claimed for writing.
 //!
-//! Calls are made up from the syntax of each command of the table. The words of its options stand everywhere: as keys, values, members and groups
-//! as well. All keys belong to another core, so each is fetched, or is not there for the handler, which [`Keyspace::has_strays`] then tells.
+//! Calls are generated from each command's syntax. Option names are also used as keys, values, members and group names.
+//! All keys belong to another shard, so a key that the handler accesses without fetching it is detected by
+//! [`Keyspace::has_strays`].
 
 use super::*;
 use crate::commands::lookup::{CommandId, Commands};
@@ -14,21 +15,21 @@ use crate::slots;
 use crate::types::Encodings;
 
 const CALLS: usize = 200;
-/// After so many the keys are filled again.
+/// The number of calls after which the keys are refilled.
 const CALLS_A_FILL: usize = 50;
 const DATABASES: usize = 3;
 const NOW_MS: u64 = 1_700_000_000_000;
 const MAX_BULK_BYTES: u64 = 1 << 20;
 
-/// The core that runs the commands has this slot, and all keys are in others.
+/// The only slot of the executing shard. All keys are in other slots.
 const OWN_SLOT: u16 = slots::SLOTS - 1;
 
-/// Calls of a command, made up from its syntax.
+/// Generates calls of a command from its syntax.
 struct Maker<'c> {
     words: &'c [String],
     dice: &'c mut Dice,
     call: Vec<String>,
-    /// Where the number of keys is to be put that follow.
+    /// The position at which to insert the number of keys that follow.
     numkeys: Option<usize>,
 }
 
@@ -96,7 +97,7 @@ impl Maker<'_> {
     }
 }
 
-/// All words that name options, and two that do not.
+/// Collects all option names of a command's syntax.
 fn words_of(arguments: &[Argument], words: &mut Vec<String>) {
     for argument in arguments {
         words.extend(argument.token.map(str::to_ascii_lowercase));
@@ -122,7 +123,7 @@ impl Cores {
         Cores { commands: Commands::new(), here, borrowed, owner, policy, encodings }
     }
 
-    /// Runs a command where all keys are. It may be refused: some words are there twice.
+    /// Runs a command on the shard that owns all keys. It may fail, because some words occur twice.
     fn prepare(&mut self, words: &[&str]) {
         let args = OwnedArgs::from_iter(words);
         let (_, command) = self.commands.resolve(&args.args()).expect("a command");
@@ -133,7 +134,7 @@ impl Cores {
         drop(handler(&mut ctx, &args.args()));
     }
 
-    /// Fills most of the keys of these names with what commands of this group work on, and members of these names.
+    /// Fills most of the keys named by `words` with values of the group's type, using the same words as members.
     fn fill(&mut self, group: Group, words: &[String], dice: &mut Dice) {
         drop(self.owner.flush_all());
         for key in words.iter().flat_map(|word| [word.clone(), word.to_ascii_uppercase()]) {
@@ -165,7 +166,7 @@ impl Cores {
         }
     }
 
-    /// Runs a command with its keys fetched. Whether it succeeded.
+    /// Runs a command with its keys checked out, and returns whether it succeeded.
     fn run(&mut self, id: CommandId, words: &[String]) -> bool {
         let owned = OwnedArgs::from_iter(words);
         let args = owned.args();
@@ -199,29 +200,29 @@ impl Cores {
 
 #[test]
 fn commands_touch_the_keys_they_claim() {
-    // The payload of RESTORE is not made up, and these need keys of special contents.
+    // The generator cannot produce a RESTORE payload or the special key contents that these commands need.
     const NEVER_SUCCEED: &[&str] = &["restore", "restore-asking", "pfdebug"];
-    let mut cores = Cores::new();
+    let mut shards = Cores::new();
     let dice = &mut Dice::new(1);
-    for id in (0..cores.commands.count()).map(|id| CommandId(id as u16)) {
-        let command = cores.commands.get(id);
+    for id in (0..shards.commands.count()).map(|id| CommandId(id as u16)) {
+        let command = shards.commands.get(id);
         if command.keys.is_empty() || !matches!(command.handler, Handler::Data(_)) {
             continue;
         }
-        let name = cores.commands.full_name(id).to_owned();
+        let name = shards.commands.full_name(id).to_owned();
         let arguments = syntax::arguments(command);
         let mut words = vec!["a".to_owned(), "b".to_owned()];
         words_of(&arguments, &mut words);
         let mut succeeded = 0;
         for number in 0..CALLS {
             if number % CALLS_A_FILL == 0 {
-                cores.fill(command.group, &words, dice);
+                shards.fill(command.group, &words, dice);
             }
             let call = name.split('|').map(str::to_owned).collect();
             let mut maker = Maker { words: &words, dice, call, numkeys: None };
             maker.sequence(&arguments);
             let call = maker.call;
-            succeeded += usize::from(cores.run(id, &call));
+            succeeded += usize::from(shards.run(id, &call));
         }
         assert!(succeeded > 0 || NEVER_SUCCEED.contains(&&*name), "no call of {name} succeeds");
     }

@@ -4,7 +4,7 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-/// A coordinator whose actions are taken after each event.
+/// A coordinator wrapper that returns the actions of each event.
 struct Driven(Coordinator);
 
 fn start(participants: &[usize]) -> (Driven, Vec<Action>) {
@@ -95,7 +95,7 @@ fn handlers_that_run_are_not_interrupted() {
 }
 
 #[test]
-#[should_panic(expected = "what it was not asked")]
+#[should_panic(expected = "without being asked")]
 fn nobody_answers_twice() {
     let (mut driven, _) = start(&[0, 1]);
     driven.answer(0, Granted);
@@ -115,8 +115,8 @@ proptest! {
         prop_assert_eq!(set.iter().collect::<Vec<_>>(), shards.range(..cut).copied().collect::<Vec<_>>());
     }
 
-    /// Whatever is refused, and whenever the client goes: never two holds of one core, never waiting below what is held, and in the end
-    /// nothing is held or outstanding.
+    /// For any refusals and any abort time: no shard is held twice, no wait is for a shard below one that is held, and
+    /// nothing is held or outstanding at the end.
     #[test]
     fn holds_and_returns(
         shards in proptest::collection::btree_set(0usize..100, 0..8),

@@ -1,4 +1,5 @@
-//! What a lock table is to do, said as plainly as possible: the requests in order of arrival, each looked at against all before it.
+//! A reference model of the lock table for tests: a list of requests in arrival order, each checked against all earlier
+//! ones.
 
 use super::{Claims, Mode, Ticket};
 
@@ -12,7 +13,7 @@ struct Known {
     granted: bool,
 }
 
-/// Whether two requests may not hold their locks at the same time.
+/// Returns whether two requests cannot hold their locks at the same time.
 pub fn conflict(a: &Claims, b: &Claims) -> bool {
     let writes = |claims: &Claims| {
         claims.whole == Some(Mode::Exclusive) || claims.keys.iter().any(|(_, mode)| *mode == Mode::Exclusive)
@@ -33,12 +34,12 @@ impl Model {
         Model { requests: Vec::new() }
     }
 
-    /// Whether a newcomer would have to wait.
+    /// Returns whether a new request would have to wait.
     pub fn would_wait(&self, claims: &Claims) -> bool {
         self.requests.iter().any(|known| conflict(claims, &known.claims))
     }
 
-    /// A request came in; whether it is granted at once.
+    /// Adds a request and returns whether it is granted immediately.
     pub fn enter(&mut self, ticket: Ticket, claims: &Claims) -> bool {
         assert!(self.requests.iter().all(|known| known.ticket != ticket), "each ticket names one request");
         let granted = !self.would_wait(claims);
@@ -46,7 +47,7 @@ impl Model {
         granted
     }
 
-    /// A request left; who is to be granted for it, in order.
+    /// Removes a request and returns the requests that are granted as a result, in order.
     pub fn leave(&mut self, ticket: Ticket) -> Vec<Ticket> {
         let at = self.requests.iter().position(|known| known.ticket == ticket).expect("a request leaves once");
         self.requests.remove(at);

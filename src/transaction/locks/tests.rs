@@ -176,7 +176,7 @@ fn the_memory_of_large_requests_goes() {
     now(table.acquire(&reads(&[1]), 0));
 }
 
-/// What one step of a random run does; the numbers pick among what there is.
+/// One step of a randomized run. The numbers select among the existing requests.
 #[derive(Clone, Debug)]
 enum Step {
     Acquire(Claims),
@@ -206,7 +206,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A table and what it should be.
+/// A lock table together with its reference model.
 struct Run {
     table: LockTable<u32>,
     model: Model,

@@ -11,9 +11,9 @@ fn waiter(n: u64) -> Waiter {
     Waiter { core: (n % 3) as usize, socket: SocketId { index: n as u32, generation: 0 }, serial: n }
 }
 
-fn wait(table: &mut WaiterTable, who: u64, keys: &[u64]) {
+fn wait(table: &mut WaiterTable, waiter_id: u64, keys: &[u64]) {
     for (argument, key) in keys.iter().enumerate() {
-        table.wait(name(*key), &key.to_be_bytes(), Turn { waiter: waiter(who), argument }, WANT);
+        table.wait(name(*key), &key.to_be_bytes(), Turn { waiter: waiter(waiter_id), argument }, WANT);
     }
 }
 
@@ -24,7 +24,7 @@ fn next(table: &mut WaiterTable, key: u64) -> Option<u64> {
 #[test]
 fn turns_in_order_of_arrival_and_once_a_round() {
     let mut table = WaiterTable::default();
-    (1..4).for_each(|who| wait(&mut table, who, &[7]));
+    (1..4).for_each(|waiter_id| wait(&mut table, waiter_id, &[7]));
     assert!(table.is_wanted(name(7), Some(Kind::String)) && !table.is_wanted(name(8), Some(Kind::String)));
     assert!(table.begin_round(name(7)));
     assert!(!table.begin_round(name(7)) && !table.is_wanted(name(7), Some(Kind::String)), "a round is on");
@@ -102,13 +102,13 @@ fn some_are_served_when_the_key_is_gone() {
 #[test]
 fn a_round_that_is_broken_off_begins_anew() {
     let mut table = WaiterTable::default();
-    (1..3).for_each(|who| wait(&mut table, who, &[7]));
+    (1..3).for_each(|waiter_id| wait(&mut table, waiter_id, &[7]));
     table.begin_round(name(7));
     assert_eq!(next(&mut table, 7), Some(1));
     table.break_off(name(7));
     assert!(table.begin_round(name(7)));
     assert_eq!(next(&mut table, 7), Some(1), "at the one it was broken off at");
-    (1..3).for_each(|who| table.leave(waiter(who)));
+    (1..3).for_each(|waiter_id| table.leave(waiter(waiter_id)));
     table.break_off(name(7));
     assert!(table.is_empty());
 }
@@ -123,14 +123,14 @@ enum Step {
 
 fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        (0u64..8, proptest::collection::vec(0u64..4, 0..4)).prop_map(|(who, keys)| Step::Wait(who, keys)),
+        (0u64..8, proptest::collection::vec(0u64..4, 0..4)).prop_map(|(waiter_id, keys)| Step::Wait(waiter_id, keys)),
         (0u64..8).prop_map(Step::Leave),
         (0u64..4).prop_map(Step::Begin),
         (0u64..4, any::<bool>()).prop_map(|(key, there)| Step::Next(key, there)),
     ]
 }
 
-/// Who waits for each key, in order, and who had a turn in the round that is on.
+/// A reference model: each key's waiters in order, and the waiters that had a turn in the active round.
 #[derive(Default)]
 struct Model {
     waiting: [Vec<u64>; 4],
@@ -143,22 +143,22 @@ proptest! {
         let (mut table, mut model) = (WaiterTable::default(), Model::default());
         for step in steps {
             match step {
-                // As a blocked client: it leaves before it waits again.
-                Step::Wait(who, keys) => {
-                    table.leave(waiter(who));
-                    wait(&mut table, who, &keys);
+                // Like a blocked client, a waiter leaves before it waits again.
+                Step::Wait(waiter_id, keys) => {
+                    table.leave(waiter(waiter_id));
+                    wait(&mut table, waiter_id, &keys);
                     for key in 0..4 {
-                        model.waiting[key].retain(|other| *other != who);
+                        model.waiting[key].retain(|other| *other != waiter_id);
                         if keys.contains(&(key as u64)) {
-                            model.waiting[key].push(who);
+                            model.waiting[key].push(waiter_id);
                         }
-                        // A new command has a turn of its own.
-                        model.tried[key].iter_mut().for_each(|tried| tried.retain(|other| *other != who));
+                        // A new command gets its own turn.
+                        model.tried[key].iter_mut().for_each(|tried| tried.retain(|other| *other != waiter_id));
                     }
                 }
-                Step::Leave(who) => {
-                    table.leave(waiter(who));
-                    model.waiting.iter_mut().for_each(|queue| queue.retain(|other| *other != who));
+                Step::Leave(waiter_id) => {
+                    table.leave(waiter(waiter_id));
+                    model.waiting.iter_mut().for_each(|queue| queue.retain(|other| *other != waiter_id));
                 }
                 Step::Begin(key) => {
                     let begins = !model.waiting[key as usize].is_empty() && model.tried[key as usize].is_none();
@@ -172,11 +172,11 @@ proptest! {
                     let turn = table.next_turn(name(key), kind, &Seen::Other).map(|turn| turn.waiter.serial);
                     let tried = &mut model.tried[key as usize];
                     let expected = tried.as_ref().filter(|_| there).and_then(|tried| {
-                        model.waiting[key as usize].iter().copied().find(|who| !tried.contains(who))
+                        model.waiting[key as usize].iter().copied().find(|waiter_id| !tried.contains(waiter_id))
                     });
                     prop_assert_eq!(turn, expected);
                     match (turn, &mut *tried) {
-                        (Some(who), Some(had)) => had.push(who),
+                        (Some(waiter_id), Some(had)) => had.push(waiter_id),
                         _ => *tried = None,
                     }
                 }
