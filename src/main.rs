@@ -1,4 +1,4 @@
-//! The `basalt` binary: command line, then the node.
+//! The `basalt` binary: installs the allocator and the panic hook, then runs the node.
 
 use std::panic;
 use std::process::{ExitCode, abort};
@@ -8,7 +8,8 @@ static ALLOCATOR: basalt::base::memory::Counting = basalt::base::memory::Countin
 
 fn main() -> ExitCode {
     basalt::base::huge_pages::hold_back();
-    // With one core gone, the others would wait for its answers for ever: a panic ends the process, however this was built.
+    // Abort on panic, whatever the build's panic strategy. If one shard died, the others would wait for its replies
+    // forever.
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |panicked| {
         report(panicked);

@@ -1,6 +1,7 @@
-//! The node: from a configuration to running executors.
+//! Node start-up and shutdown: turns a configuration into running executors.
 //!
-//! Opens the listeners, builds one shard an executor and the replication executor beside them, starts more shards when it is asked to, and waits until all end.
+//! Opens the listeners, starts one executor per shard plus the control executor, adds shards on request, and waits for
+//! all executors to exit.
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -30,12 +31,14 @@ use crate::shard::{self, InProcess, Message, Shard, ShardIo, Shared, listeners};
 use crate::slots::SlotMap;
 use crate::types::quote::Quoted;
 
-/// From this many CPUs on, the replication executor has one of its own.
+/// The minimum number of CPUs at which the control executor gets a dedicated CPU.
 const CPUS_FOR_REPLICATION: usize = 4;
-/// All shards that are added to a running node may take one part in so many of the memory. They are never freed, and keys may be evicted for them.
+/// Shards added at run time may together use at most 1/n of the memory. Their memory is never freed, and keys may be
+/// evicted to make room for it.
 const MEMORY_FOR_GROWTH: u64 = 4;
 
-/// The whole process: command line, configuration, serving. Its exit code is redis-server's: 0 after an orderly end, 1 otherwise.
+/// Runs the process: parses the command line, loads the configuration and serves. As in redis-server, the exit code is
+/// 0 after a clean shutdown and 1 otherwise.
 pub fn main() -> ExitCode {
     if let Some(code) = admin::main(std::env::args_os()) {
         return code;
@@ -71,7 +74,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Serves until told to stop. The error is for the operator, and for the launcher should there be one by then.
+/// Serves until shutdown. The error is written for the operator. If the process daemonizes, `launcher` is set so that
+/// the caller can forward the error.
 fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), String> {
     daemon::ignore_signals();
     let commands = renamed_commands(&config)?;
@@ -80,10 +84,10 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     let supervisor = Supervisor::detect(config.supervised);
     let in_background = config.daemonize && !supervisor.is_present();
     if in_background {
-        // Before any thread exists.
+        // This must happen before any thread is started.
         *launcher = Some(daemon::daemonize().map_err(|error| error.to_string())?);
     }
-    // From here on they end the process in order, whatever it is doing.
+    // From here on, SIGINT and SIGTERM cause a clean shutdown, whatever the process is doing.
     let signals = Signals::take().map_err(|error| format!("signalfd: {error}"))?;
     logging::init(config.loglevel, &config.logfile).map_err(|error| error.to_string())?;
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
@@ -91,13 +95,13 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     let cpus = runtime::available_cpus();
     let placement = placement(&config, &cpus);
     let driver = runtime::Choice::new(match config.io_driver {
-        // The rings of io_uring would be a third of its memory, and it has little to send.
+        // A Sentinel has little traffic, and io_uring's rings would be a third of its memory.
         IoDriver::Auto if config.sentinel.is_some() => Some(DriverKind::Epoll),
         IoDriver::Auto => None,
         IoDriver::IoUring => Some(DriverKind::IoUring),
         IoDriver::Epoll => Some(DriverKind::Epoll),
     });
-    let driver = driver.map_err(|error| format!("{error} Or set 'io-driver' to 'auto', to serve with epoll here."))?;
+    let driver = driver.map_err(|error| format!("{error} Or set 'io-driver' to 'auto', to use epoll instead."))?;
     let shards = placement.shards.len();
     fit_file_limit(&mut config, shards)?;
     info!(
@@ -120,7 +124,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
     let id = random_hex();
     let found = if watcher.is_none() { data::find(&config, &id)? } else { Found::default() };
-    // A node with data to load says that it is ready when it has them.
+    // A node with data to load reports readiness only after loading.
     let restores = found.has_data();
     let listens = if restores { "Listening on" } else { "Ready to accept connections" };
     if watcher.is_some() {
@@ -133,9 +137,9 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     shared.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);
-    // Handed to the executors, each of which takes its own part.
+    // Shared with the executors, each of which takes out its own part.
     let listeners = Arc::new(Mutex::new(listeners));
-    let beside = Arc::new(Mutex::new(Some((signals, watcher, found, cluster))));
+    let control_state = Arc::new(Mutex::new(Some((signals, watcher, found, cluster))));
     let seed = random_u64();
     let serve = {
         let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
@@ -144,7 +148,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
             let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
             if id == REPLICATION {
                 let (signals, watcher, found, cluster) =
-                    take(&beside, Option::take).expect("one executor beside the shards");
+                    take(&control_state, Option::take).expect("there is only one control executor");
                 if let Some((machine, store)) = watcher {
                     let make = |io: &mut ShardIo| Watcher::new(io, machine, store, config, signals);
                     return seat.serve(make, sentinel::driver::start);
@@ -168,7 +172,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
             };
             let outcome = seat.serve(make, shard::start);
             if id == 0 {
-                // The main thread has stopped listening only if it has failed.
+                // The send fails only if the main thread has already failed.
                 let _ = shared.starter.send(Request::End);
             }
             outcome
@@ -196,7 +200,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
         warn!("{error}");
     }
     if !config.unixsocket.is_empty() {
-        // A file that someone else removed already is as good.
+        // It is fine if the file has already been removed.
         let _ = std::fs::remove_file(&config.unixsocket);
     }
     if let Some(Err(error)) = pidfile.map(PidFile::remove) {
@@ -206,7 +210,8 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     outcome
 }
 
-/// What the main thread keeps while the executors serve. It is the one to start more of them, as it is bound to no CPU and keeps no client waiting.
+/// The main thread's state while the executors run. The main thread starts additional executors, because it is not
+/// pinned to a CPU and blocks no client.
 struct Node {
     executors: Executors,
     cpus: Vec<usize>,
@@ -216,11 +221,11 @@ struct Node {
 }
 
 impl Node {
-    /// Returns when all executors have ended.
+    /// Handles requests to start shards, and returns when all executors have exited.
     fn run(mut self, requests: &mpsc::Receiver<Request>) -> Result<(), String> {
         for request in requests {
             match request {
-                // Nobody waits only if the process ends.
+                // The receiver is gone only if the process is exiting.
                 Request::Start { config, members, reply } => drop(reply.send(self.start_shards(config, members))),
                 Request::Joined(executors) => self.executors.append(executors),
                 Request::End => break,
@@ -252,7 +257,8 @@ impl Node {
     }
 }
 
-/// Whether there are memory, descriptors and ports for these additional shards, in a node that has started with `first`.
+/// Checks that there are enough memory, file descriptors and ports for the `new` shards. `first` is the number of
+/// shards at start-up.
 fn check_room(config: &Config, first: usize, new: &Range<usize>) -> Result<(), String> {
     let bytes = (executor_bytes(new.end) - executor_bytes(first)) as u64;
     let (limit, name) = match config.maxmemory {
@@ -262,7 +268,7 @@ fn check_room(config: &Config, first: usize, new: &Range<usize>) -> Result<(), S
     if limit > 0 && bytes > limit / MEMORY_FOR_GROWTH {
         let (shards, mib) = (new.end, bytes.div_ceil(1 << 20));
         return Err(format!(
-            "{shards} shards would take {mib} MiB more than the {first} at the start, which is over 1/{MEMORY_FOR_GROWTH} of {name}"
+            "{shards} shards would take {mib} MiB more than the {first} at start-up, which is over 1/{MEMORY_FOR_GROWTH} of {name}"
         ));
     }
     files::check_limit(config.maxclients, new.end).map_err(|_| {
@@ -272,7 +278,7 @@ fn check_room(config: &Config, first: usize, new: &Range<usize>) -> Result<(), S
     listeners::check_core_ports(config, new.clone())
 }
 
-/// Opens `metrics-port`, if there is one. Its requests wait until the first shard listens to what is returned.
+/// Opens `metrics-port`, if it is configured. Requests wait until shard 0 listens on the returned endpoint.
 fn start_http(config: &Arc<Config>) -> Result<Option<Arc<InProcess>>, String> {
     if config.metrics_port == 0 {
         return Ok(None);
@@ -308,10 +314,10 @@ fn renamed_commands(config: &Config) -> Result<Commands, String> {
     Ok(commands)
 }
 
-/// How many shards a node has that was not told: one CPU is left to the replication executor, and to whatever else runs on the machine. Of two CPUs that
-/// would be half, so a node that follows its load may use both.
+/// Returns the default number of shards: one per CPU, minus one CPU for the control executor and other processes. On
+/// two CPUs that would leave half idle, so a node with load balancing may use both.
 fn default_shards(config: &Config) -> usize {
-    // Knows the quota of a container, which the affinity mask does not show.
+    // Unlike the affinity mask, this accounts for a container's CPU quota.
     match std::thread::available_parallelism().map_or(1, usize::from) {
         2 if config.balance() == Balance::Yes => 2,
         usable => (usable - 1).max(1),
@@ -321,12 +327,12 @@ fn default_shards(config: &Config) -> usize {
 fn placement(config: &Config, cpus: &[usize]) -> Cpus {
     let own_cpu = cpus.len() >= CPUS_FOR_REPLICATION;
     let shards = match config.shards as usize {
-        // It has no keys that cores could share.
+        // A Sentinel has no keys to divide among shards.
         _ if config.sentinel.is_some() => 1,
         0 => default_shards(config),
         shards => shards,
     };
-    // More shards than CPUs share them, and are better left to the scheduler.
+    // If there are more shards than CPUs, they must share CPUs, which is better left to the scheduler.
     let pinned = config.pin && shards <= cpus.len();
     Cpus {
         shards: (0..shards).map(|shard| pinned.then(|| cpus[shard])).collect(),
@@ -334,11 +340,12 @@ fn placement(config: &Config, cpus: &[usize]) -> Cpus {
     }
 }
 
-/// Raises the limit of open files to what `maxclients` needs. Where that is not allowed, `maxclients` is lowered to what is.
+/// Raises the open file limit to what `maxclients` needs. If that is not permitted, lowers `maxclients` to fit the
+/// limit.
 fn fit_file_limit(config: &mut Config, shards: usize) -> Result<(), String> {
     let reserved = files::reserved(shards);
     let wanted = u64::from(config.maxclients) + reserved;
-    // Few clusters need that many, so clients are not limited for their sake.
+    // Few clusters need this many links, so `maxclients` is not lowered to make room for them.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
     let for_http = if config.metrics_port == 0 { 0 } else { http::MAX_FILES };
     let limit = files::raise_limit(wanted + for_bus + for_http);
@@ -356,7 +363,7 @@ fn fit_file_limit(config: &mut Config, shards: usize) -> Result<(), String> {
         "maxclients {} needs {wanted} open files, but the limit is {limit}: maxclients is now {served}. Raise the limit with 'ulimit -n'.",
         config.maxclients
     );
-    // Lower than what it was, so it fits.
+    // The value is below the old `maxclients`, so it fits in a `u32`.
     config.maxclients = served as u32;
     Ok(())
 }
