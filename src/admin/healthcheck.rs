@@ -48,7 +48,7 @@ fn alive(mut options: Options) -> io::Result<()> {
 fn ready(client: &mut Client) -> io::Result<Info> {
     let info = match client.ask(&["INFO", "persistence", "replication", "cluster"])? {
         Reply::Error(text) if text.starts_with("NOAUTH") => {
-            Err(io::Error::other("it requires a password: use --pass-file or REDISCLI_AUTH"))
+            Err(io::Error::other("it wants a password: use --pass-file or REDISCLI_AUTH"))
         }
         reply => Info::of(reply),
     }?;
