@@ -268,7 +268,7 @@ fn check_room(config: &Config, first: usize, new: &Range<usize>) -> Result<(), S
     if limit > 0 && bytes > limit / MEMORY_FOR_GROWTH {
         let (shards, mib) = (new.end, bytes.div_ceil(1 << 20));
         return Err(format!(
-            "{shards} shards would take {mib} MiB more than the {first} at start-up, which is over 1/{MEMORY_FOR_GROWTH} of {name}"
+            "{shards} shards would take {mib} MiB more than the {first} at the start, which is over 1/{MEMORY_FOR_GROWTH} of {name}"
         ));
     }
     files::check_limit(config.maxclients, new.end).map_err(|_| {

@@ -69,7 +69,7 @@ impl Client {
                 Ok(len) => self.input.extend_from_slice(&buffer[..len]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    return Err(io::Error::new(ErrorKind::TimedOut, "the node did not respond in time"));
+                    return Err(io::Error::new(ErrorKind::TimedOut, "the node does not answer in time"));
                 }
                 Err(error) => return Err(error),
             }

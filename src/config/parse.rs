@@ -89,7 +89,7 @@ impl fmt::Display for ConfigError {
                 "Configured to not listen anywhere, exiting. Give a 'port' above 0 and an address in 'bind', or a 'unixsocket'.",
             ),
             ConfigError::CorePorts => f.write_str(
-                "The ports of the core endpoints would exceed 65535: lower 'core-port-base', or set 'core-endpoints no'.",
+                "The ports of the core endpoints would be above 65535: lower 'core-port-base', or set 'core-endpoints no'.",
             ),
         }
     }
