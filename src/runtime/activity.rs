@@ -1,32 +1,32 @@
-//! How many connections are active at once, and so whether a sleeping executor should gather events before it wakes.
+//! Counts active connections to decide whether a sleeping executor should coalesce events before it wakes.
 //!
-//! With few connections a reply is waited for, and every microsecond counts. With many, the next event is only microseconds away, and to wake up
-//! for each alone costs more than to serve some together.
+//! With few connections, clients wait for each reply and every microsecond counts. With many, the next event is only
+//! microseconds away, and handling several events per wake-up is cheaper than waking for each.
 
 use std::time::{Duration, Instant};
 
-/// Over how long activity is counted.
+/// The interval over which activity is counted.
 const WINDOW: Duration = Duration::from_millis(1);
-/// Connections that sent something within a window, from which on events are gathered.
+/// The number of active connections per window from which events are coalesced.
 const GATHER_FROM: u32 = 16;
-/// Events that a sleep gathers beyond the first.
+/// The number of events that a sleep waits for after the first.
 const GATHER_EVENTS: u32 = 3;
 
 pub struct Activity {
     window: u32,
     began: Instant,
-    /// Connections seen in this window, and in the one before.
+    /// Connections active in this window. `before` is the count for the previous window.
     active: u32,
     before: u32,
 }
 
 impl Activity {
     pub fn new() -> Activity {
-        // Sockets start in window 0, which has been.
+        // Sockets start in window 0, so it must already be in the past.
         Activity { window: 1, began: Instant::now(), active: 0, before: 0 }
     }
 
-    /// A connection has sent something; `seen` is the window in which it last did.
+    /// Records input on a connection. `seen` is the window of the connection's previous input.
     #[inline]
     pub fn note(&mut self, seen: &mut u32) {
         if *seen != self.window {
@@ -35,7 +35,7 @@ impl Activity {
         }
     }
 
-    /// How many events the sleep that begins now should gather beyond the first.
+    /// Returns how many events the next sleep should wait for after the first.
     pub fn gather(&mut self, now: Instant) -> u32 {
         if now.saturating_duration_since(self.began) >= WINDOW {
             self.window = self.window.wrapping_add(1);

@@ -6,22 +6,23 @@ use std::os::fd::{OwnedFd, RawFd};
 
 use socket2::SockRef;
 
-/// Tells the peer of a connection that it has ended, while its descriptor is still in use.
+/// Shuts down a connection in both directions while its descriptor is still in use.
 pub fn hang_up(fd: RawFd) {
-    // SAFETY: it only looks the descriptor up. It fails where there is no connection any more, or not yet.
+    // SAFETY: the call only looks up the descriptor. It fails harmlessly if the socket is not connected.
     unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
 }
 
-/// Lets a connection end for this side behind what it has received.
+/// Shuts down the receiving side, so that reads return EOF after the data already received.
 pub fn end_receiving(fd: RawFd) {
-    // SAFETY: it only looks the descriptor up. It fails where the connection has ended altogether.
+    // SAFETY: the call only looks up the descriptor. It fails harmlessly if the connection is gone.
     unsafe { libc::shutdown(fd, libc::SHUT_RD) };
 }
 
-/// Sends as much as there is room for, without waiting: so many bytes. A broken connection takes everything, and tells of itself when it is read.
+/// Sends as much as fits without blocking, and returns the byte count. On a broken connection all bytes count as sent,
+/// and the next read reports the error.
 pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
     const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-    // SAFETY: the bytes are alive over the call.
+    // SAFETY: `bytes` outlives the call.
     let sent = unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), FLAGS) };
     match usize::try_from(sent) {
         Ok(sent) => sent,
@@ -30,22 +31,23 @@ pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
     }
 }
 
-/// Ends a listener whose descriptor is still in use.
+/// Shuts down a listener whose descriptor is still in use.
 pub fn stop_accepting(fd: &OwnedFd) {
-    // It fails for what accepts nothing any more.
+    // Fails only if the listener has already stopped accepting.
     let _ = SockRef::from(fd).shutdown(Shutdown::Both);
 }
 
-/// Whether an accept failed as the client had given up before: the next one is not to wait for that.
+/// Returns whether an accept error is transient, such as a client that aborted, so that accepting can continue without
+/// a pause.
 pub fn is_of_client(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::ECONNABORTED | libc::EPROTO | libc::EPERM | libc::EINTR | libc::EAGAIN))
 }
 
-/// Bytes of a connection that have arrived and were not received yet.
+/// Returns the number of bytes waiting in the socket's receive queue.
 pub fn unread_bytes(fd: RawFd) -> usize {
     let mut bytes: libc::c_int = 0;
-    // SAFETY: the kernel writes one integer, which is alive. Where it refuses, it writes nothing.
+    // SAFETY: the kernel writes one integer to a live local, or nothing on failure.
     unsafe { libc::ioctl(fd, libc::FIONREAD, &raw mut bytes) };
     usize::try_from(bytes).unwrap_or(0)
 }

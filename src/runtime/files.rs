@@ -1,9 +1,10 @@
 //! The open-file limit (`RLIMIT_NOFILE`), and how many descriptors it leaves for clients.
 
-/// Descriptors beside those of clients and executors, as many as Redis keeps: listeners, files, what a library opens for a moment.
+/// Descriptors reserved for listeners, files and temporary use by libraries. The number is the same as in Redis.
 const RESERVED_FILES: u64 = 32;
 
-/// Raises the limit of open files to what so many clients need beside so many shards. The error is for whoever has asked for them.
+/// Raises the open-file limit to what `maxclients` clients and `shards` shards need. The error message is meant for the
+/// user.
 pub fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
     let reserved = reserved(shards);
     let served = raise_limit(u64::from(maxclients) + reserved).saturating_sub(reserved);
@@ -13,12 +14,12 @@ pub fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
     Err(format!("The operating system is not able to handle the specified number of clients, try with {served}"))
 }
 
-/// Descriptors that are not for clients, with so many shards and the replication executor.
+/// Returns the number of descriptors not available to clients, given `shards` shards and the control executor.
 pub fn reserved(shards: usize) -> u64 {
     RESERVED_FILES + (shards as u64 + 1) * super::FILES_AN_EXECUTOR
 }
 
-/// Raises the limit of open files to `wanted` as far as allowed; the limit that then holds.
+/// Raises the open-file limit towards `wanted` as far as allowed, and returns the resulting limit.
 pub fn raise_limit(wanted: u64) -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: fills and reads a live local.
@@ -28,7 +29,7 @@ pub fn raise_limit(wanted: u64) -> u64 {
             return limit.rlim_cur;
         }
         let before = limit;
-        // Who may raise the hard limit gets all, anybody else what the hard limit gives.
+        // Try to raise the hard limit first, which needs privileges. Otherwise stay within it.
         for hard in [limit.rlim_max.max(wanted), limit.rlim_max] {
             limit = libc::rlimit { rlim_cur: hard.min(wanted), rlim_max: hard };
             if libc::setrlimit(libc::RLIMIT_NOFILE, &limit) == 0 {

@@ -1,8 +1,8 @@
-//! A service's interface to sockets, listeners and messages. Calls only *queue* operations; the reactor submits them once a tick.
-//! `start.rs` chooses the driver, and falls back from io_uring to epoll.
+//! A service's interface to sockets, listeners and messages. Calls only *queue* operations, and the reactor submits
+//! them once per tick. `start.rs` chooses the driver, falling back from io_uring to epoll.
 //!
-//! The two drivers, [`uring`] and [`epoll`], share the socket table ([`socket_table`]), the mailboxes and this interface. The choice between them costs one branch per
-//! socket or listener operation, and none per command.
+//! The two drivers, [`uring`] and [`epoll`], share the socket table ([`socket_table`]), the mailboxes and this
+//! interface. Dispatching between them costs one branch per socket or listener operation, and none per command.
 
 mod driver;
 mod epoll;
@@ -29,7 +29,7 @@ use epoll::Epoll;
 use socket_table::{Listener, Open};
 use uring::Uring;
 
-/// How executors reach the kernel.
+/// The kernel interface that executors use for I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DriverKind {
     IoUring,
@@ -45,21 +45,21 @@ impl DriverKind {
     }
 }
 
-/// A socket of one executor. The generation tells it from an earlier socket in the same place.
+/// Identifies a socket of one executor. The generation distinguishes it from earlier sockets with the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SocketId {
     pub index: u32,
     pub generation: u32,
 }
 
-/// What a service is told.
+/// An I/O event that is delivered to a service.
 pub enum Event<'a> {
     /// A connection was accepted at the listener with this token.
     Accepted {
         listener: u32,
         fd: OwnedFd,
     },
-    /// Accepting failed; it goes on after a pause.
+    /// An accept failed. Accepting resumes after a pause.
     AcceptFailed {
         listener: u32,
         error: io::Error,
@@ -82,13 +82,14 @@ pub enum Event<'a> {
         socket: SocketId,
         error: Option<io::Error>,
     },
-    /// A part of the send has left; `bytes` of them since the last such event. The rest takes `held` bytes of memory.
+    /// Part of the send has completed. `bytes` were sent since the last such event, and the remainder holds `held`
+    /// bytes of memory.
     SentPart {
         socket: SocketId,
         bytes: usize,
         held: usize,
     },
-    /// The send is done; the buffer comes back empty. `bytes` are those of its last part.
+    /// The send has completed and returns its emptied buffer. `bytes` is the size of its last part.
     Sent {
         socket: SocketId,
         buffer: Out,
@@ -98,7 +99,7 @@ pub enum Event<'a> {
         socket: SocketId,
         error: io::Error,
     },
-    /// [`Io::connect`] or [`Io::accept_handshake`] has come to its end; a socket that failed is to be closed.
+    /// [`Io::connect`] or [`Io::accept_handshake`] has finished. The service must close a socket that failed.
     Connected {
         socket: SocketId,
         error: Option<io::Error>,
@@ -110,7 +111,7 @@ pub enum Event<'a> {
 }
 
 impl Event<'_> {
-    /// The socket that it is about.
+    /// Returns the socket that this event concerns, if any.
     pub fn socket(&self) -> Option<SocketId> {
         match self {
             Event::Received { socket, .. }
@@ -136,71 +137,71 @@ pub struct IoCounters {
     pub messages_sent: u64,
 }
 
-#[expect(clippy::large_enum_variant, reason = "there is one an executor, and it is asked all the time")]
-enum Kernel {
+#[expect(clippy::large_enum_variant, reason = "there is one per executor, and it is on the hot path")]
+enum AnyDriver {
     Uring(Uring),
     Epoll(Epoll),
 }
 
-/// Asks whichever driver it is.
+/// Evaluates `$call` with the active driver.
 macro_rules! ask {
     ($kernel:expr, $driver:ident => $call:expr) => {
         match $kernel {
-            Kernel::Uring($driver) => $call,
-            Kernel::Epoll($driver) => $call,
+            AnyDriver::Uring($driver) => $call,
+            AnyDriver::Epoll($driver) => $call,
         }
     };
 }
 use ask;
 
-/// What a tick begins with, beside what the driver has.
+/// Work queued by [`Io`] itself for the next tick, in addition to the driver's events.
 enum Told {
     Event(Event<'static>),
-    /// A transport has bytes that the service asks for again.
+    /// The service has resumed receiving on a socket whose transport has buffered plaintext.
     Held(SocketId),
 }
 
-/// How long [`Io::wind_up`] waits, at most.
+/// The longest time that [`Io::shut_down`] waits.
 const WIND_UP: Duration = Duration::from_millis(100);
 
 pub struct Io<M> {
-    kernel: Kernel,
+    kernel: AnyDriver,
     open: Open,
-    /// What the next tick begins with, beside what the driver has.
+    /// Items to deliver at the start of the next tick, before the driver's events.
     told: VecDeque<Told>,
-    /// So many of those belong to this tick.
+    /// The number of `pending` items that belong to the current tick.
     told_now: usize,
-    /// Some socket has, or had, a transport.
+    /// Whether any socket has ever had a transport.
     has_layers: bool,
-    /// Where transports put what they have received.
+    /// A reusable buffer for plaintext decoded by transports.
     plain: Vec<u8>,
     /// Sockets whose handshake has input to process, each once, in order of arrival.
     handshakes: VecDeque<SocketId>,
-    /// Time spent on them in this tick.
+    /// Time spent on handshakes in this tick.
     handshake_time: Duration,
     pub(super) mailboxes: Mailboxes<M>,
-    /// Whether the next tick has work that no event announces.
+    /// Whether the next tick has work that no event will announce.
     again: bool,
-    /// Whether it is to come soon.
+    /// Whether the next sleep must be short.
     looks_again: bool,
     pub counters: IoCounters,
 }
 
 impl<M> Io<M> {
-    /// The I/O of this thread, and where it receives.
+    /// Creates the I/O state and the receive buffers for this thread.
     pub(super) fn new(kind: DriverKind, mailboxes: Mailboxes<M>) -> io::Result<(Io<M>, Buffers)> {
         let event_fd = mailboxes.event_fd();
         let (kernel, buffers) = match kind {
             DriverKind::IoUring => {
-                // Any other shard may stay inactive.
+                // Other shards may stay inactive, so they start with a small ring.
                 let size = if matches!(mailboxes.id(), 0 | REPLICATION) { Size::Full } else { Size::Small };
                 let (uring, buffers) = Uring::new(size, event_fd)?;
                 mailboxes.announce(uring.fd());
-                (Kernel::Uring(uring), Buffers::Provided(buffers))
+                (AnyDriver::Uring(uring), Buffers::Provided(buffers))
             }
             DriverKind::Epoll => {
                 let buffer = vec![0; SHARED_BUFFER_BYTES].into_boxed_slice();
-                (Kernel::Epoll(Epoll::new(event_fd)?), Buffers::One(buffer))
+                (AnyDriver::Epoll(Epoll::new(event_fd)?), Buffers::One(buffer))
             }
         };
         let io = Io {
@@ -222,7 +223,7 @@ impl<M> Io<M> {
 
     /// Frees the receive buffers of an executor that ends before its first tick.
     pub(super) fn discard(self, buffers: Buffers) {
-        if let (Kernel::Uring(uring), Buffers::Provided(buffers)) = (&self.kernel, buffers)
+        if let (AnyDriver::Uring(uring), Buffers::Provided(buffers)) = (&self.kernel, buffers)
             && uring.enters() == 0
         {
             // SAFETY: the ring has never been entered, and is closed with `self`.
@@ -230,28 +231,28 @@ impl<M> Io<M> {
         }
     }
 
-    /// How this executor reaches the kernel.
+    /// Returns the driver that this executor uses.
     pub fn driver(&self) -> DriverKind {
         match self.kernel {
-            Kernel::Uring(_) => DriverKind::IoUring,
-            Kernel::Epoll(_) => DriverKind::Epoll,
+            AnyDriver::Uring(_) => DriverKind::IoUring,
+            AnyDriver::Epoll(_) => DriverKind::Epoll,
         }
     }
 
     // Listeners and other descriptors
 
-    /// Starts accepting at `listener`; its connections come with `token`.
+    /// Starts accepting on `listener`. Its connections are reported with `token`.
     pub fn listen(&mut self, token: u32, listener: OwnedFd) {
         let place = self.open.listeners.insert(Listener { token, fd: Some(listener) });
         ask!(&mut self.kernel, driver => driver.listen(&mut self.open, place));
     }
 
-    /// Where it accepts: each listener with its token.
+    /// Returns each open listener with its token.
     pub fn listeners(&self) -> impl Iterator<Item = (u32, BorrowedFd<'_>)> {
         self.open.listeners.iter().filter_map(|(_, listener)| Some((listener.token, listener.fd.as_ref()?.as_fd())))
     }
 
-    /// Closes the listeners that `stays` does not want. Their ports are free at once.
+    /// Closes the listeners for which `stays` returns false. Their ports are released immediately.
     pub fn keep_listeners(&mut self, stays: impl Fn(u32, BorrowedFd<'_>) -> bool) {
         let ends = |listener: &Listener| listener.fd.as_ref().is_some_and(|fd| !stays(listener.token, fd.as_fd()));
         let places: Vec<usize> =
@@ -261,14 +262,16 @@ impl<M> Io<M> {
         }
     }
 
-    /// Reports with `token` each time that `fd` becomes readable. The descriptor stays the caller's and open.
+    /// Reports [`Event::Readable`] with `token` each time `fd` becomes readable. The caller keeps ownership and must
+    /// keep `fd` open.
     pub fn watch(&mut self, token: u32, fd: RawFd) {
         ask!(&mut self.kernel, driver => driver.watch(token, fd));
     }
 
     // Sockets
 
-    /// Takes over a connection: a connected descriptor, or what [`Io::detach`] gave. Nothing is received until [`Io::start_receiving`].
+    /// Takes ownership of a connected descriptor or a connection from [`Io::detach`]. Nothing is received until
+    /// [`Io::start_receiving`].
     pub fn attach(&mut self, connection: Detached) -> SocketId {
         self.prepare_for_sockets();
         let Detached { fd, layer } = connection;
@@ -281,38 +284,40 @@ impl<M> Io<M> {
         id
     }
 
-    /// Lets a transport stand between the service and the wire, before anything is received or sent there. One that is only being connected is connected
-    /// when the handshake is over; of another one, that goes on while the service receives.
+    /// Installs a transport on a socket, before any data is received or sent. An outgoing socket reports
+    /// [`Event::Connected`] after the handshake. On a connected socket, the handshake runs while the service receives.
     pub fn set_transport(&mut self, id: SocketId, transport: Box<dyn Transport>) {
         self.has_layers = true;
         if let Some(socket) = self.open.socket(id) {
-            // What it had begun to send plain would count as waiting for the handshake, and be freed while the kernel reads it.
+            // A plaintext send in flight would count as waiting for the handshake, and could be freed while the kernel
+            // reads it.
             assert!(!socket.busy(), "a transport for a socket in use");
             socket.layer = Some(Box::new(Layer::new(transport)));
         }
     }
 
-    /// A place among the sockets without a connection behind it, for a client of the process itself. Whatever is asked of it does nothing.
+    /// Reserves a socket ID without a connection, for an internal client. All operations on it are no-ops.
     pub fn reserve(&mut self) -> SocketId {
         self.open.reserve()
     }
 
-    /// A socket that is not connected yet. Until [`Io::connect`] has come to its end it may only be closed.
+    /// Creates an unconnected socket. Until [`Io::connect`] has finished, the only other valid operation is to close
+    /// it.
     pub fn new_socket(&mut self) -> SocketId {
         self.prepare_for_sockets();
         self.open.add_unconnected()
     }
 
     fn prepare_for_sockets(&mut self) {
-        if let Kernel::Uring(uring) = &mut self.kernel
+        if let AnyDriver::Uring(uring) = &mut self.kernel
             && uring.enlarge_ring()
         {
             self.mailboxes.announce(uring.fd());
         }
     }
 
-    /// Connects a [new socket](Io::new_socket) with this descriptor; [`Event::Connected`] tells how that went. If it has failed, another address may
-    /// be tried.
+    /// Connects a [new socket](Io::new_socket) using `fd`. [`Event::Connected`] reports the result. After a failure,
+    /// another address may be tried.
     pub fn connect(&mut self, id: SocketId, fd: OwnedFd, address: SocketAddr) {
         let Some(socket) = self.open.socket(id) else { return };
         // The address would be freed while the kernel reads it.
@@ -326,17 +331,18 @@ impl<M> Io<M> {
         ask!(&mut self.kernel, driver => driver.connect(id, socket));
     }
 
-    /// Tells with [`Event::Connected`] that a new socket will not be connected.
+    /// Queues a failed [`Event::Connected`] for a new socket.
     pub fn fail_connect(&mut self, id: SocketId, error: io::Error) {
         self.told.push_back(Told::Event(Event::Connected { socket: id, error: Some(error) }));
     }
 
-    /// Whether the connection is open, and nothing is being received or sent.
+    /// Returns whether the connection is open and has no receive or send in flight.
     pub fn can_detach(&mut self, id: SocketId) -> bool {
         self.open.socket(id).is_some_and(|socket| !(socket.busy() || socket.is_receiving() || socket.closing))
     }
 
-    /// Takes a connection out of this executor, so that another can have it. Only while nothing is being received or sent; else it is closed.
+    /// Removes a connection from this executor, so that another can attach it. If an operation is in flight, closes the
+    /// connection instead and returns `None`.
     pub fn detach(&mut self, id: SocketId) -> Option<Detached> {
         if !self.can_detach(id) {
             self.close(id);
@@ -348,17 +354,17 @@ impl<M> Io<M> {
         Some(Detached { fd: unsafe { OwnedFd::from_raw_fd(socket.fd) }, layer: socket.layer })
     }
 
-    /// The descriptor, for socket options.
+    /// Returns the raw descriptor, for socket options.
     pub fn fd(&mut self, id: SocketId) -> Option<RawFd> {
         self.open.socket(id).map(|socket| socket.fd)
     }
 
-    /// The same, for as long as the socket cannot be closed.
+    /// Borrows the descriptor. The socket cannot be closed during the borrow.
     pub fn borrow_fd(&mut self, id: SocketId) -> Option<BorrowedFd<'_>> {
         self.open.socket(id).filter(|socket| !socket.closing && socket.fd >= 0).map(|socket| socket.as_fd())
     }
 
-    /// Receives whatever comes, unless something is being received.
+    /// Starts receiving continuously, unless a receive is already in flight.
     pub fn start_receiving(&mut self, id: SocketId) {
         let ending = self.open.ending;
         let Some(socket) = self.open.socket(id) else { return };
@@ -370,31 +376,33 @@ impl<M> Io<M> {
         }
     }
 
-    /// Ends that: at once, as [`Io::is_receiving`] then says, or [`Event::Stopped`] tells when. Until then bytes may still be delivered.
+    /// Stops continuous receiving. This takes effect either immediately (see [`Io::is_receiving`]) or with
+    /// [`Event::Stopped`]. Bytes may still be delivered until then.
     pub fn stop_receiving(&mut self, id: SocketId) {
         if let Some(socket) = self.open.socket(id) {
             ask!(&mut self.kernel, driver => driver.stop_receiving(id, socket));
         }
     }
 
-    /// Whether the service has been told of all that has happened.
+    /// Returns whether all events have been delivered to the service.
     pub fn has_told_all(&mut self) -> bool {
         self.told.is_empty() && ask!(&mut self.kernel, driver => !driver.has_events())
     }
 
-    /// Bytes that have arrived and were not received yet.
+    /// Returns the number of bytes that have arrived but have not been delivered yet.
     pub fn unread_bytes(&mut self, id: SocketId) -> usize {
         let Some(socket) = self.open.socket(id) else { return 0 };
         unread_bytes(socket.fd)
             + socket.layer.as_ref().map_or(0, |layer| layer.held.len() + layer.handshake_input.len())
     }
 
-    /// Whether a receive is in flight.
+    /// Returns whether a receive is in flight.
     pub fn is_receiving(&mut self, id: SocketId) -> bool {
         self.open.socket(id).is_some_and(|socket| socket.is_receiving())
     }
 
-    /// Receives once, up to `max` bytes, straight into the spare capacity of `buffer`. Only while nothing else is being received.
+    /// Receives once, up to `max` bytes, directly into the spare capacity of `buffer`. No other receive may be in
+    /// flight.
     pub fn receive_into(&mut self, id: SocketId, buffer: Vec<u8>, max: usize) {
         let Some(socket) = self.open.socket(id) else { return };
         if !socket.closing {
@@ -406,22 +414,23 @@ impl<M> Io<M> {
         }
     }
 
-    /// Whether a send is in flight; a second one must wait for its [`Event::Sent`].
+    /// Returns whether a send is in flight. The next send must wait for its [`Event::Sent`].
     pub fn is_sending(&mut self, id: SocketId) -> bool {
         self.open.socket(id).is_some_and(|socket| socket.sending.is_some())
     }
 
-    /// Sends `out`, all of it. Only while no other send is in flight.
+    /// Sends all of `out`. No other send may be in flight.
     pub fn send(&mut self, id: SocketId, out: Out) {
         self.begin_send(id, out, false);
     }
 
-    /// The same for a service that will have nothing to do when it is done: it is told of that with whatever happens next.
+    /// Sends all of `out` as a *quiet* send: its completion does not keep the executor awake, and is delivered with the
+    /// next event.
     pub fn send_quietly(&mut self, id: SocketId, out: Out) {
         self.begin_send(id, out, true);
     }
 
-    /// The service has come to wait for the end of what it sends quietly: more is to follow, or a client is held up by it.
+    /// Makes the completion of a quiet send urgent, because more output follows or a client is waiting for it.
     pub fn await_sent(&mut self, id: SocketId) {
         if let Some(socket) = self.open.socket(id) {
             socket.quiet = false;
@@ -436,14 +445,15 @@ impl<M> Io<M> {
         }
     }
 
-    /// Gives back memory kept for the socket's next send.
+    /// Frees the memory cached for the socket's next send.
     pub fn shed(&mut self, id: SocketId) {
         if let Some(socket) = self.open.socket(id) {
             socket.shed();
         }
     }
 
-    /// Ends the connection. No further event names this socket; the descriptor is closed as soon as the kernel lets go of it.
+    /// Closes the connection. No further event refers to this socket. The descriptor is closed once the kernel has
+    /// released it.
     pub fn close(&mut self, id: SocketId) {
         let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return };
         if socket.fd < 0 {
@@ -457,50 +467,50 @@ impl<M> Io<M> {
 
     // Messages
 
-    /// Queues a message for another executor; it leaves at the end of the tick.
+    /// Queues a message for another executor. It is sent at the end of the tick.
     pub fn post(&mut self, to: ExecutorId, message: M) {
         self.counters.messages_sent += 1;
         self.mailboxes.post(to, message);
     }
 
-    /// Messages for `to` that its mailbox had no room for, with those of this tick.
+    /// Returns the number of messages for `to` that were posted in this tick or did not fit into its mailbox.
     pub fn outbox_len(&self, to: ExecutorId) -> usize {
         self.mailboxes.outbox_len(to)
     }
 
-    /// Messages that `to` has not taken yet.
+    /// Returns the number of messages that `to` has not taken yet.
     pub fn untaken(&self, to: ExecutorId) -> usize {
         self.mailboxes.untaken(to)
     }
 
-    /// Whether another executor sleeps, and this one has taken all that it had to say.
+    /// Returns whether `executor` is asleep and this executor has taken all its messages.
     pub fn is_quiet(&self, executor: ExecutorId) -> bool {
         self.mailboxes.is_parked(executor)
             && !self.mailboxes.has_new_queues()
             && self.mailboxes.waiting_from(executor) == 0
     }
 
-    /// The executor that this is.
+    /// Returns the ID of this executor.
     pub fn id(&self) -> ExecutorId {
         self.mailboxes.id()
     }
 
-    /// How many shards this executor has links to, itself included.
+    /// Returns the number of shards that this executor has links to, including itself.
     pub fn shards(&self) -> usize {
         self.mailboxes.shards()
     }
 
-    /// The replication executor, then the shards.
+    /// Returns the ID of the control executor, followed by those of the shards.
     pub fn executors(&self) -> impl Iterator<Item = ExecutorId> + use<M> {
         std::iter::once(REPLICATION).chain(0..self.shards())
     }
 
-    /// What [`Executors::start_more`](super::Executors::start_more) needs to know of them.
+    /// Returns the current executors, for [`Executors::start_more`](super::Executors::start_more).
     pub fn members(&self) -> Members<M> {
         self.mailboxes.members()
     }
 
-    /// There are more shards from now on.
+    /// Adds the links to newly started shards.
     pub fn add_links(&mut self, links: Links<M>) {
         self.mailboxes.add_links(links);
     }
@@ -510,12 +520,12 @@ impl<M> Io<M> {
         self.mailboxes.shed();
     }
 
-    /// Whether messages wait for room in the mailbox of an executor that still runs.
+    /// Returns whether messages are waiting for space in the mailbox of a running executor.
     pub(super) fn messages_held(&self) -> bool {
         self.mailboxes.holding()
     }
 
-    /// Lets the messages leave that were posted, ahead of what is sent from here on.
+    /// Flushes the posted messages, ahead of anything sent later.
     pub fn flush_messages(&mut self) {
         let Io { kernel, mailboxes, counters, .. } = self;
         mailboxes.flush(|event_fd, ring| {
@@ -524,14 +534,15 @@ impl<M> Io<M> {
         });
     }
 
-    // The reactor's side
+    // Interface for the reactor
 
-    /// Hands over what is to leave before a sleep. Whether there is something to do already, so that there must be none.
+    /// Submits the output that must not wait for a sleep. Returns whether work is already pending, in which case the
+    /// executor must not sleep.
     pub(super) fn hand_over(&mut self) -> bool {
-        let is_told = !self.told.is_empty() || !self.handshakes.is_empty();
+        let has_pending = !self.told.is_empty() || !self.handshakes.is_empty();
         ask!(&mut self.kernel, driver => {
             driver.hand_over(&mut self.open);
-            driver.has_events() || is_told
+            driver.has_events() || has_pending
         })
     }
 
@@ -545,14 +556,14 @@ impl<M> Io<M> {
         Ok(())
     }
 
-    /// The next thing of this tick.
+    /// Returns the next completion of this tick.
     pub(super) fn next(&mut self, buffers: &mut Buffers) -> Option<Completed> {
         if self.told_now > 0
             && let Some(told) = self.told.pop_front()
         {
             self.told_now -= 1;
             return Some(match told {
-                // Its socket may be closed since.
+                // The socket may have been closed since the event was queued.
                 Told::Event(event) if event.socket().is_none_or(|id| !self.open.has(id)) => Completed::Nothing,
                 Told::Event(event) => event.into(),
                 Told::Held(id) => self.tell_held(id),
@@ -564,27 +575,27 @@ impl<M> Io<M> {
         Some(if self.has_layers { self.through_layer(completed, buffers) } else { completed })
     }
 
-    /// The service has been told of everything, and the buffers can be used again.
+    /// Notifies the driver that all events were delivered and the receive buffers are reusable.
     pub(super) fn end_events(&mut self, buffers: &mut Buffers) {
         ask!(&mut self.kernel, driver => driver.end_events(&mut self.open, buffers));
     }
 
-    /// Ends an executor: what was sent last still leaves, and listeners are closed for good, so that a successor can have their ports
-    /// at once. Bounded, as a peer may not read.
+    /// Shuts down the executor's I/O. Finishes the last sends and closes the listeners, so that a successor can bind
+    /// their ports immediately. The wait is bounded, because a peer may not read.
     pub(super) fn wind_up(&mut self, buffers: &mut Buffers) -> io::Result<()> {
         self.open.ending = true;
         self.mailboxes.leave();
         let deadline = Instant::now() + WIND_UP;
         loop {
             self.hand_over();
-            // What came of that is here already, and no sleep would end for it.
+            // The resulting completions have already arrived, so they would not end a sleep.
             self.enter(Wait::No)?;
             while self.next(buffers).is_some() {}
             let left = deadline.saturating_duration_since(Instant::now());
             if !self.open.is_busy() || left.is_zero() {
-                // The end of the process may take its time, and peers are not to wait for it.
+                // The process may take a while to exit, and peers should not wait for that.
                 self.open.hang_up();
-                // Once more for the closes that were pushed meanwhile.
+                // Enter once more to submit the closes queued in the meantime.
                 return self.enter(Wait::No);
             }
             self.enter(Wait::EventOr(left))?;
@@ -592,7 +603,7 @@ impl<M> Io<M> {
         }
     }
 
-    /// Lets the executor sleep only for a moment before the next tick: it waits for another one, who does not tell when it is ready.
+    /// Keeps the next sleep short, for polling another executor that sends no notification when it is ready.
     pub fn look_again(&mut self) {
         self.looks_again = true;
     }
@@ -601,7 +612,7 @@ impl<M> Io<M> {
         std::mem::take(&mut self.looks_again) || self.messages_held()
     }
 
-    /// Does not let the executor sleep before the next tick.
+    /// Prevents the executor from sleeping before the next tick.
     pub fn tick_again(&mut self) {
         self.again = true;
     }
@@ -610,7 +621,7 @@ impl<M> Io<M> {
         std::mem::take(&mut self.again)
     }
 
-    /// Raises the park flag; false if there is something to do after all.
+    /// Sets the park flag. Returns false if a message has arrived, in which case the executor must not sleep.
     pub(super) fn park(&mut self) -> bool {
         self.mailboxes.park()
     }

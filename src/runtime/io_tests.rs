@@ -1,3 +1,5 @@
+//! Tests socket closing, quiet sends and executor shutdown.
+
 use std::io::Read;
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -10,7 +12,7 @@ use super::ring::Wait;
 use super::testing::drivers;
 use crate::resp::Out;
 
-/// An executor's end of a connection, with a receive under way, and the peer's.
+/// Returns an executor's end of a connection with a receive in flight, and the peer's end.
 fn receiving(kind: DriverKind) -> (Io<()>, Buffers, SocketId, UnixStream) {
     let mailboxes = mailbox::mesh(0).expect("a mailbox").remove(0);
     let (mut io, buffers) = Io::new(kind, mailboxes).expect("a driver");

@@ -1,46 +1,49 @@
-//! The bounds of this folder's queues and buffers.
+//! Limits on the runtime's queues and buffers.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Submission queue entries of one ring; a tick that needs more submits in between.
+/// Submission queue entries per ring. A tick that needs more submits early.
 pub const RING_ENTRIES: u32 = 1024;
-/// Completion queue entries of one ring. The kernel keeps what overflows, at a cost.
+/// Completion queue entries per ring. The kernel keeps overflowing entries, but more slowly.
 pub const COMPLETION_ENTRIES: u32 = 16 * 1024;
-/// Submission and completion queue entries of the ring of a shard that has not had a connection yet. The kernel
-/// allocates a ring at once, and one of the full size would be half the memory of an inactive shard.
+/// Submission and completion queue entries for a shard that has never had a connection. The kernel allocates a ring up
+/// front, and a full-size ring would be half the memory of an inactive shard.
 pub const SMALL_RING_ENTRIES: u32 = 128;
 pub const SMALL_COMPLETION_ENTRIES: u32 = 512;
 /// Receive buffers that a ring starts with. The kernel uses all of them in turn, so each one becomes resident. Their
 /// number doubles after a tick in which a receive found none.
 pub const FIRST_RECEIVE_BUFFERS: u16 = 16;
-/// Provided receive buffers of one ring. Receives that find none are armed again in turn.
+/// The maximum number of provided receive buffers per ring. Receives that find none are re-armed in order.
 pub const RECEIVE_BUFFERS: u16 = 256;
-/// Size of one provided receive buffer: a pipeline of some dozens of commands.
+/// The size of one provided receive buffer, enough for a pipeline of a few dozen commands.
 pub const RECEIVE_BUFFER_BYTES: usize = 8 * 1024;
-/// Where the epoll driver receives: one buffer for all sockets, each of which is read once a tick.
+/// The size of the epoll driver's receive buffer. All sockets share it, and each is read once per tick.
 pub const SHARED_BUFFER_BYTES: usize = 16 * 1024;
-/// Events that the epoll driver takes in one tick; the others are told in the next one.
+/// The number of events that the epoll driver takes per tick. The rest are reported in the next tick.
 pub const READY_EVENTS: usize = 1024;
-/// Connections that the epoll driver accepts from one listener in a tick, so that a storm of them does not hold up those that are there.
+/// The number of connections that the epoll driver accepts per listener and tick, so that a connection storm does not
+/// delay existing clients.
 pub const ACCEPTS_A_TICK: usize = 64;
-/// Messages in one mailbox; what does not fit waits in the sender's outbox.
+/// The capacity of a mailbox. Further messages wait in the sender's outbox.
 pub const MAILBOX_MESSAGES: usize = 1024;
 /// Capacity of a mailbox when it is first used.
 pub const FIRST_MAILBOX_MESSAGES: usize = 4;
-/// Messages taken from one mailbox in a tick, so that one neighbour cannot starve the sockets.
+/// The number of messages taken from one mailbox per tick, so that one sender cannot starve the sockets.
 pub const MESSAGES_A_TICK: usize = 256;
-/// Pieces of one gathering send (the kernel's UIO_MAXIOV).
+/// The maximum number of buffers in one vectored send (the kernel's UIO_MAXIOV).
 pub const SEND_PIECES: usize = 1024;
-/// Bytes of one send; the rest follows when they have left, so that the service sees how a slow reader gets on.
+/// The maximum bytes per send operation. Larger output is split, so that the service can see a slow reader's progress.
 pub const SEND_BYTES: usize = 256 * 1024;
-/// Plain bytes that a transport makes ready to be sent at once: a few records of TLS.
+/// The number of plaintext bytes that a transport encodes at once: a few TLS records.
 pub const SEALED_BYTES: usize = 64 * 1024;
-/// Bytes of a transport's own that may wait for room.
+/// The limit on a transport's unsent control messages, in bytes.
 pub const ANSWER_BYTES: usize = 16 * 1024;
-/// No further step of a handshake begins in a tick that has spent this long on them. A step with a signature takes 0.1 ms (P-256) to 1 ms (RSA 2048).
+/// No further step of a handshake begins in a tick that has spent this long on them. A step with a signature takes 0.1
+/// ms (P-256) to 1 ms (RSA 2048).
 pub const HANDSHAKE_TIME_A_TICK: Duration = Duration::from_micros(500);
-/// The least and the most that is received at once through a transport, where a service receives straight into its own memory. It is held while nothing comes.
+/// The minimum and maximum size of one receive through a transport, when the service receives into its own buffer. This
+/// memory is held while the receive waits.
 pub const WIRE_BYTES: RangeInclusive<usize> = 16 * 1024..=64 * 1024;
 /// How long accepting pauses when the process is out of file descriptors.
 pub const ACCEPT_PAUSE_MS: u64 = 100;

@@ -1,12 +1,12 @@
-//! The mesh of mailboxes: one bounded queue for each ordered pair of executors, and the flags by which sleepers are woken.
+//! The mailbox mesh: one bounded queue for each ordered pair of executors, and the flags for waking sleeping executors.
 //!
 //! Invariants
-//! - each queue has one producer and one consumer, so no lock is needed
-//! - an executor that is about to sleep raises its flag and then looks into its mailboxes once more; a sender puts its message and then
-//!   looks at the flag. Both orders are sequentially consistent, so one of the two sees the other.
-//! - shards can be added: each executor takes its new links when it is ready, and messages sent over them wait until then
-//! - the number of pairs grows with the square of the shards, so a queue is allocated by its first message and replaced
-//!   by a larger one when it is full. The receiver takes all messages of a queue before any of its replacement.
+//! - Each queue has one producer and one consumer, so no lock is needed.
+//! - Before sleeping, an executor sets its park flag and then checks its mailboxes again. A sender pushes its message
+//!   and then checks the flag. Both sequences are sequentially consistent, so at least one side sees the other.
+//! - Shards can be added. Each executor adopts its new links when it is ready, and messages on them wait until then.
+//! - The number of pairs is quadratic in the shard count, so a queue is allocated by its first message and replaced by
+//!   a larger one when full. The receiver takes all messages from a queue before any from its replacement.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,17 +20,18 @@ use super::limits::{FIRST_MAILBOX_MESSAGES, MAILBOX_MESSAGES};
 use super::signal::Signal;
 use super::{ExecutorId, REPLICATION};
 
-/// The part of an executor that the others use to wake it and to give it queues. Padded: the flag is written at each park.
+/// The shared state through which other executors wake an executor and hand it queues. It is padded because the flag is
+/// written on every park.
 #[repr(align(128))]
 struct Sleeper<M> {
     parked: AtomicBool,
     /// The ring that a wake-up is posted to, or [`NO_RING`].
     ring_fd: AtomicI32,
-    /// What wakes an executor without a ring, or where the kernel cannot post to another one.
+    /// Wakes an executor that has no ring, or whose ring the kernel cannot post to.
     signal: Signal,
     /// Queues that the executor has not adopted yet, oldest first. `None` once it has left the mesh.
     new_queues: Mutex<Option<Vec<NewQueue<M>>>>,
-    /// Spares a tick the lock.
+    /// Lets a tick check for new queues without taking the lock.
     has_new_queues: AtomicBool,
 }
 
@@ -55,16 +56,16 @@ impl<M> Sleeper<M> {
     }
 }
 
-/// In the place of the ring of an executor that has none, or does not run yet.
+/// The ring descriptor of an executor that has no ring or is not running yet.
 const NO_RING: RawFd = -1;
 
-/// What one executor has of another. To itself it has no queues.
+/// One executor's queues to and from another. An executor's link to itself has no queues.
 struct Link<M> {
     sleeper: Arc<Sleeper<M>>,
     to: Option<Producer<M>>,
-    /// Whether `to` was used since the last [`Mailboxes::shed`].
+    /// Whether `to` was used since the last [`Mailboxes::free_idle_queues`].
     is_used: bool,
-    /// What waits to be put into the mailbox, oldest first.
+    /// Messages waiting to enter the mailbox, oldest first.
     outbox: VecDeque<M>,
     from: Option<Consumer<M>>,
     /// Messages left in the queues that `from` has replaced.
@@ -110,7 +111,7 @@ impl<M> Link<M> {
         let wanted = (self.capacity() + self.outbox.len()).next_power_of_two();
         let (producer, consumer) = RingBuffer::new(wanted.clamp(FIRST_MAILBOX_MESSAGES, MAILBOX_MESSAGES));
         self.to = Some(producer);
-        // Filled first: the receiver never adopts an empty queue.
+        // Fill the queue first, so that the receiver never adopts an empty queue.
         self.fill_queue();
         let mut queues = self.sleeper.new_queues();
         // If the executor has ended, the consumer is dropped and the queue counts as abandoned.
@@ -152,11 +153,11 @@ pub struct Links<M>(Vec<Link<M>>);
 /// One executor's end of the mesh.
 pub struct Mailboxes<M> {
     id: ExecutorId,
-    /// By [`position`].
+    /// The links, indexed by [`position`].
     links: Vec<Link<M>>,
 }
 
-/// The replication executor comes first, so that shards can be added behind.
+/// Returns an executor's index in the mesh. The control executor comes first, so that shards can be appended.
 #[inline]
 fn position(id: ExecutorId) -> usize {
     const _: () = assert!(REPLICATION == usize::MAX);
@@ -172,11 +173,11 @@ impl<M> Default for Members<M> {
     }
 }
 
-/// What makes a mesh larger.
+/// The parts needed to add shards to a mesh.
 pub(super) struct Extension<M> {
-    /// What each present member lacks.
+    /// The new links for each existing member.
     pub links: Vec<Links<M>>,
-    /// Those of the new members.
+    /// The mailboxes of the new members.
     pub ends: Vec<Mailboxes<M>>,
 }
 
@@ -185,7 +186,7 @@ impl<M> Members<M> {
         self.0.len().saturating_sub(1)
     }
 
-    /// Makes a mesh of the replication executor and so many shards.
+    /// Extends the mesh to the control executor and `shards` shards.
     pub(super) fn extend(self, shards: usize) -> io::Result<Extension<M>> {
         let (present, mut sleepers) = (self.0.len(), self.0);
         for _ in present..=shards {
@@ -201,7 +202,7 @@ impl<M> Members<M> {
     }
 }
 
-/// The ends of the replication executor and of so many shards.
+/// Returns the mailboxes of the control executor and of `shards` shards.
 #[cfg(test)]
 pub fn mesh<M>(shards: usize) -> io::Result<Vec<Mailboxes<M>>> {
     Ok(Members::default().extend(shards)?.ends)
@@ -235,43 +236,45 @@ impl<M> Mailboxes<M> {
         &self.link(self.id).sleeper
     }
 
-    /// Publishes the ring in which this executor sleeps from now on. A wake-up that is still on its way to an earlier
-    /// ring is for a sleep that is over, and may fail or get lost.
+    /// Publishes the ring in which this executor will sleep. A wake-up in flight to an earlier ring belongs to a
+    /// finished sleep, so it may safely fail or get lost.
     pub fn announce(&self, ring_fd: RawFd) {
         self.own().ring_fd.store(ring_fd, Ordering::Release);
         // A sender that sees the next park flag also sees this ring.
         fence(Ordering::Release);
     }
 
-    /// The descriptor that becomes readable when somebody [signals](super::signal) this executor. It lives as long as any link to it.
+    /// Returns the eventfd that becomes readable when another thread [signals](super::signal) this executor. It lives
+    /// as long as any link to this executor.
     pub fn event_fd(&self) -> RawFd {
         self.own().signal.fd()
     }
 
-    /// Queues a message; it leaves at the end of the tick.
+    /// Queues a message. It is sent at the end of the tick.
     pub fn post(&mut self, to: ExecutorId, message: M) {
         debug_assert_ne!(to, self.id, "a message to oneself is a function call");
         self.links[position(to)].outbox.push_back(message);
     }
 
-    /// Messages that did not fit into the mailbox of `to` yet, or that were posted in this tick.
+    /// Returns the number of messages for `to` that were posted in this tick or did not fit into its mailbox.
     pub fn outbox_len(&self, to: ExecutorId) -> usize {
         self.link(to).outbox.len()
     }
 
-    /// Messages that `to` has not taken yet. Those in a replaced queue are left out, but then the result is not 0.
+    /// Returns the number of messages that `to` has not taken yet. Messages in a replaced queue are not counted, but
+    /// the result is nonzero while there are any.
     pub fn untaken(&self, to: ExecutorId) -> usize {
         let link = self.link(to);
         link.outbox.len() + link.to.as_ref().map_or(0, |producer| link.capacity() - producer.slots())
     }
 
-    /// Whether any message waits for room.
+    /// Returns whether any message is waiting in an outbox.
     pub fn holding(&self) -> bool {
         self.links.iter().any(|link| !link.outbox.is_empty())
     }
 
-    /// Moves messages from the outboxes into the mailboxes, as many as fit, and calls `wake` for each sleeper that got one: with its event descriptor,
-    /// and the ring that it sleeps in, if it does.
+    /// Moves as many messages as fit from the outboxes into the mailboxes. Calls `wake` for each sleeping receiver that
+    /// got a message, with its eventfd and its ring, if it has one.
     pub fn flush(&mut self, mut wake: impl FnMut(RawFd, Option<RawFd>)) {
         for link in self.links.iter_mut().filter(|link| !link.outbox.is_empty()) {
             link.is_used = true;
@@ -282,7 +285,7 @@ impl<M> Mailboxes<M> {
             if moved {
                 let sleeper = &link.sleeper;
                 fence(Ordering::SeqCst);
-                // The first to see the flag takes it down, so a sleeper gets one wake-up.
+                // The first sender to see the flag clears it, so a sleeping executor gets one wake-up.
                 if sleeper.parked.load(Ordering::Relaxed) && sleeper.parked.swap(false, Ordering::Acquire) {
                     let ring = sleeper.ring_fd.load(Ordering::Acquire);
                     wake(sleeper.signal.fd(), (ring != NO_RING).then_some(ring));
@@ -296,13 +299,13 @@ impl<M> Mailboxes<M> {
         self.links.iter_mut().for_each(Link::shed);
     }
 
-    /// Whether messages may wait in queues that [`Mailboxes::adopt_queues`] has not adopted yet.
+    /// Returns whether messages may be waiting in queues that [`Mailboxes::adopt_queues`] has not adopted yet.
     #[inline]
     pub fn has_new_queues(&self) -> bool {
         self.own().has_new_queues.load(Ordering::Relaxed)
     }
 
-    /// Adopts the queues that senders have allocated. To be called before messages are counted and taken.
+    /// Adopts the queues that senders have allocated. Call this before counting or taking messages.
     #[inline]
     pub fn adopt_queues(&mut self) {
         if self.has_new_queues() {
@@ -321,7 +324,7 @@ impl<M> Mailboxes<M> {
         }
     }
 
-    /// How many messages from `from` have come.
+    /// Returns the number of messages waiting from `from`.
     pub fn waiting_from(&self, from: ExecutorId) -> usize {
         self.link(from).waiting()
     }
@@ -332,9 +335,10 @@ impl<M> Mailboxes<M> {
         link.earlier.pop_front().or_else(|| link.from.as_mut()?.pop().ok())
     }
 
-    /// Takes nothing more. The others learn of it, and keep nothing for this executor: whoever waited for room here would never end.
+    /// Leaves the mesh. Other executors notice and drop their messages for this one, since they would otherwise wait
+    /// forever for mailbox space.
     pub fn leave(&mut self) {
-        // Its tasks may keep this end of the mesh for as long as the process lives.
+        // Drop the queues explicitly, because tasks may keep this end of the mesh alive until the process exits.
         let unadopted = self.own().new_queues().take();
         drop(unadopted);
         self.own().has_new_queues.store(false, Ordering::Relaxed);
@@ -344,13 +348,14 @@ impl<M> Mailboxes<M> {
         }
     }
 
-    /// Whether a message waits in a mailbox of this executor.
+    /// Returns whether any message is waiting for this executor.
     pub fn waiting(&self) -> bool {
-        // A queue has a message for as long as `earlier` has one.
+        // Whenever `earlier` has a message, the current queue has one too.
         self.has_new_queues() || self.links.iter().filter_map(|link| link.from.as_ref()).any(|from| !from.is_empty())
     }
 
-    /// Raises the flag for a sleep. False if a message has come meanwhile: then do not sleep.
+    /// Sets the park flag before a sleep. Returns false if a message has arrived, in which case the executor must not
+    /// sleep.
     pub fn park(&self) -> bool {
         self.own().parked.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -361,7 +366,7 @@ impl<M> Mailboxes<M> {
         true
     }
 
-    /// Whether an executor sleeps, or is about to.
+    /// Returns whether an executor is asleep or about to sleep.
     pub fn is_parked(&self, executor: ExecutorId) -> bool {
         self.link(executor).sleeper.parked.load(Ordering::Relaxed)
     }

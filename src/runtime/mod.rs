@@ -1,17 +1,17 @@
-//! The runtime: executors, their drivers, mailboxes and timers.
+//! The thread-per-core runtime: executors, their I/O drivers, mailboxes and timers.
 //!
-//! Each executor is a thread with a *driver*, which speaks to the kernel: an io_uring ring of ours, or epoll where the kernel has none for us. The
-//! *reactor* enters the kernel once a tick, hands what has happened to a [`Service`], runs [tasks](task), and sleeps in the driver when there is
-//! nothing to do: there and nowhere else. Executors share nothing: what crosses goes through a [`mailbox`] as an owned message.
+//! Each executor is a thread with a *driver*: its own io_uring ring, or epoll if io_uring is unavailable. The *reactor*
+//! enters the kernel once per tick, delivers events to a [`Service`], and runs [tasks](task). An idle executor sleeps
+//! in the driver and nowhere else. Executors share no data. They exchange owned messages through a [`mailbox`].
 //!
-//! Guarantees
-//! - with io_uring, at most one `io_uring_enter` a tick carries all receives, sends and wake-ups of that tick
-//! - memory that the kernel reads or writes is owned by this module until the kernel is done with it
-//! - a message is never lost or reordered between two executors, and a sleeping executor is woken by one
-//! - a full mailbox never blocks: the rest waits in the sender's outbox, whose length the service can see
+//! Invariants
+//! - With io_uring, at most one `io_uring_enter` per tick carries all receives, sends and wake-ups of that tick.
+//! - This module owns any memory that the kernel reads or writes until the kernel is done with it.
+//! - Messages between two executors are never lost or reordered, and a message wakes a sleeping executor.
+//! - A full mailbox never blocks. Further messages wait in the sender's outbox, whose length the service can see.
 //!
-//! This is the only folder that names glommio or io_uring. It knows nothing of commands, keys or protocols, except that bytes
-//! to be sent come as [`crate::resp::Out`].
+//! This is the only folder that uses glommio or io_uring. It knows nothing of commands, keys or protocols, except that
+//! output arrives as [`crate::resp::Out`].
 
 mod activity;
 mod descriptor;
@@ -47,8 +47,8 @@ pub use threads::bind_to;
 pub use transport::{Detached, Progress, Transport};
 pub use worker::Worker;
 
-/// Which executor: shards count from 0.
+/// Identifies an executor. Shards are numbered from 0.
 pub type ExecutorId = usize;
 
-/// The one executor beside the shards. In a Sentinel it watches the nodes.
+/// The ID of the control executor, the only executor that is not a shard. In a Sentinel it monitors the nodes.
 pub const REPLICATION: ExecutorId = usize::MAX;

@@ -1,7 +1,8 @@
 //! The reactor: an executor's event loop.
 //!
-//! A tick: enter the kernel, take every event, take messages, let the service finish the tick, post messages. Between two ticks the tasks run
-//! that can. To enter the kernel is the only way in which an executor sleeps; what may end the sleep is an event, a message, or a deadline of a task.
+//! Each tick enters the kernel, delivers all events, delivers messages, lets the service finish the tick, and flushes
+//! outgoing messages. Ready tasks run between ticks. An executor sleeps only when it enters the kernel, and wakes on an
+//! event, a message or a deadline.
 
 use std::cell::RefCell;
 use std::io;
@@ -14,34 +15,35 @@ use super::limits::MESSAGES_A_TICK;
 use super::ring::Wait;
 use super::task::Tasks;
 
-/// What an executor runs.
+/// The application logic that an executor runs.
 pub trait Service: Sized + 'static {
-    /// What crosses between executors.
+    /// The type of messages between executors.
     type Message: Send + 'static;
 
-    /// A tick begins; the clock is read once for it.
+    /// Called at the start of a tick. This is where the service reads the clock, once per tick.
     fn begin_tick(&mut self, _io: &mut Io<Self::Message>) {}
 
     fn on_event(&mut self, io: &mut Io<Self::Message>, event: Event<'_>);
 
     fn on_message(&mut self, io: &mut Io<Self::Message>, from: ExecutorId, message: Self::Message);
 
-    /// Everything of this tick has been handled: hand over what is to be sent.
+    /// Called after all events and messages of a tick. The service submits its output here.
     fn end_tick(&mut self, io: &mut Io<Self::Message>);
 
-    /// Tasks have run, between two ticks, and what they posted is about to leave.
+    /// Called after tasks have run between two ticks, before their messages are flushed.
     fn after_tasks(&mut self, _io: &mut Io<Self::Message>) {}
 
-    /// When the service wants a tick even if nothing happens.
+    /// Returns the time by which the service needs a tick even without events.
     fn deadline(&self) -> Option<Instant> {
         None
     }
 
-    /// Whether the executor is to end after this tick.
+    /// Returns whether the executor should stop after this tick.
     fn stopping(&self) -> bool;
 }
 
-/// One executor's service with its runtime; shared by the reactor and the executor's tasks, never borrowed over an `await`.
+/// One executor's service together with its runtime. The reactor and the executor's tasks share it, and never borrow it
+/// across an `await`.
 pub struct Core<S: Service> {
     pub service: RefCell<S>,
     pub io: RefCell<Io<S::Message>>,
@@ -55,10 +57,10 @@ impl<S: Service> Core<S> {
     }
 }
 
-/// After so long a sleeping executor looks again whether another one has taken messages, where its mailbox is full or much waits in it.
+/// The sleep limit while an executor polls for another to drain a full or backlogged mailbox.
 const LOOK_AGAIN: Duration = Duration::from_micros(200);
 
-/// Makes ticks until the service stops.
+/// Runs ticks until the service stops.
 pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Result<()> {
     loop {
         enter(&core)?;
@@ -66,19 +68,20 @@ pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Re
             let mut service = core.service.borrow_mut();
             let mut io = core.io.borrow_mut();
             service.begin_tick(&mut io);
-            // In this order: whom a message lets go on does so when the next tick begins, before an event can tell that its client has ended.
+            // Events come first. A client that a message unblocks then resumes at the start of the next tick, before an
+            // event can report its disconnect.
             deliver_events(&mut io, &mut buffers, |io, event| service.on_event(io, event));
             deliver_messages(&mut *service, &mut io);
             service.end_tick(&mut io);
             io.flush_messages();
-            // Not before the others have what was said to them, which may be that they are to stop.
+            // Stop only after all messages are delivered, because they may ask the other executors to stop.
             if service.stopping() && !io.messages_held() {
                 return io.wind_up(&mut buffers);
             }
         }
         core.tasks.wake_due(Instant::now());
         if core.tasks.run_ready() {
-            // What the tasks sent leaves with the next tick, which must not sleep before.
+            // Output from the tasks is sent in the next tick, so the executor must not sleep first.
             core.with(|service, io| {
                 service.after_tasks(io);
                 io.flush_messages();
@@ -88,7 +91,7 @@ pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Re
     }
 }
 
-/// Enters the kernel; sleeps there if nothing is to be done.
+/// Enters the kernel, and sleeps there if there is no work.
 fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
     let mut io = core.io.borrow_mut();
     let has_events = io.hand_over();
@@ -99,8 +102,8 @@ fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
     let now = Instant::now();
     let deadline = core.tasks.next_deadline().into_iter().chain(core.service.borrow().deadline()).min();
     let until_deadline = deadline.map(|deadline| deadline.saturating_duration_since(now));
-    let until_look = io.take_look_again().then_some(LOOK_AGAIN);
-    let wait = match until_deadline.into_iter().chain(until_look).min() {
+    let until_poll = io.take_look_again().then_some(LOOK_AGAIN);
+    let wait = match until_deadline.into_iter().chain(until_poll).min() {
         Some(limit) => Wait::EventOr(limit.max(Duration::from_micros(1))),
         None => Wait::Event,
     };
@@ -110,32 +113,32 @@ fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
     result
 }
 
-/// Tells all events of a tick.
-pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut tell: impl FnMut(&mut Io<M>, Event<'_>)) {
+/// Delivers all events of a tick.
+pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut deliver: impl FnMut(&mut Io<M>, Event<'_>)) {
     while let Some(completed) = io.next(buffers) {
         let mut back = None;
         match completed {
             Completed::Nothing => {}
             Completed::Unclaimed { buffer } => back = buffer,
             Completed::Received { socket, buffer, len, stopped } => {
-                tell(io, Event::Received { socket, data: buffers.get(buffer, len) });
+                deliver(io, Event::Received { socket, data: buffers.get(buffer, len) });
                 back = Some(buffer);
                 if stopped {
-                    tell(io, Event::Stopped { socket });
+                    deliver(io, Event::Stopped { socket });
                 }
             }
             Completed::Opened { socket, plain, stopped } => {
                 if !plain.is_empty() {
-                    tell(io, Event::Received { socket, data: &plain });
+                    deliver(io, Event::Received { socket, data: &plain });
                 }
                 if stopped {
-                    tell(io, Event::Stopped { socket });
+                    deliver(io, Event::Stopped { socket });
                 }
                 io.give_back(plain);
             }
             Completed::Event { event, buffer } => {
                 back = buffer;
-                tell(io, event);
+                deliver(io, event);
             }
         }
         if let Some(buffer) = back {
@@ -148,9 +151,11 @@ pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut tell:
 
 fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
     io.mailboxes.adopt_queues();
-    // What the replication executor brings of a primary's stream comes before the commands of clients that have waited for it on other cores.
+    // The control executor comes first, so that its replication stream is applied before commands from clients that
+    // waited for it on other shards.
     for from in io.executors() {
-        // Not what comes meanwhile: a sender may have to hear first what this tick has to say, say that a client does not read.
+        // Skip messages that arrive during the loop. The sender may first need this tick's feedback, for example that a
+        // client is not reading.
         for _ in 0..io.mailboxes.waiting_from(from).min(MESSAGES_A_TICK) {
             let Some(message) = io.mailboxes.take(from) else { break };
             service.on_message(io, from, message);

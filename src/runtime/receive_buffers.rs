@@ -1,9 +1,10 @@
-//! The buffers that the kernel picks from when a socket of an io_uring executor receives.
+//! The provided buffers from which io_uring picks when a socket receives.
 //!
-//! They are a mapping of their own in small pages, so only the buffers that were used are resident. Like the rings,
-//! they are not part of `used_memory`: no key is evicted for them.
+//! They have their own mapping with small pages, so only buffers that were used are resident. Like the rings, they do
+//! not count towards `used_memory`, so they never cause evictions.
 //!
-//! Invariant: a buffer in circulation is the kernel's, except between its completion and [`ReceiveBuffers::give_back`].
+//! Invariants
+//! - The kernel owns a buffer in circulation, except between its completion and [`ReceiveBuffers::give_back`].
 
 use std::io;
 use std::ptr::{self, NonNull};
@@ -20,7 +21,7 @@ pub struct ReceiveBuffers {
     entries: NonNull<BufRingEntry>,
     memory: NonNull<u8>,
     tail: u16,
-    /// The buffers with lower ids are in circulation.
+    /// The number of buffers in circulation. They have the lowest IDs.
     circulating: u16,
 }
 
@@ -79,7 +80,7 @@ impl ReceiveBuffers {
         unsafe { libc::munmap(self.entries.as_ptr().cast(), mapping_bytes()) };
     }
 
-    /// The first `len` bytes of buffer `id`, which a completion has just named.
+    /// Returns the first `len` bytes of buffer `id`, which a completion has just named.
     pub fn get(&self, id: u16, len: usize) -> &[u8] {
         assert!(id < RECEIVE_BUFFERS && len <= RECEIVE_BUFFER_BYTES);
         // SAFETY: in range, and the kernel does not write to a buffer between its completion and `publish`.
@@ -101,7 +102,7 @@ impl ReceiveBuffers {
         self.tail = self.tail.wrapping_add(1);
     }
 
-    /// Shows the kernel all buffers given back.
+    /// Makes all returned buffers visible to the kernel.
     pub fn publish(&mut self) {
         // SAFETY: the tail is a 16-bit field of the first entry, shared with the kernel.
         unsafe {

@@ -1,8 +1,9 @@
-//! One io_uring ring.
+//! A thin wrapper around one io_uring ring.
 //!
-//! Invariant: entries are pushed in order; a full submission queue is submitted, never dropped.
+//! Invariants
+//! - Entries are pushed in order. A full submission queue is submitted, never dropped.
 //!
-//! The unsafe face of the kernel interface ends here, in `receive_buffers.rs` and in `socket.rs`.
+//! The unsafe parts of the kernel interface are here, in `receive_buffers.rs` and in `socket.rs`.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -17,19 +18,19 @@ use super::receive_buffers::BufferTable;
 /// The buffer group that every receive of a ring draws from.
 pub const BUFFER_GROUP: u16 = 0;
 
-/// How long a sleep that gathers completions may hold up the first one.
+/// The longest time by which coalescing may delay the first completion.
 const GATHER_WAIT_US: u32 = 25;
 
 pub struct Ring {
     uring: IoUring,
-    /// The kernel can wait for several completions and fall back to one (6.12).
+    /// Whether the kernel can wait for several completions and then fall back to one (Linux 6.12).
     can_gather: bool,
     enter_flags: u32,
-    /// Calls of `io_uring_enter`, for the observer.
+    /// The number of `io_uring_enter` calls, for statistics.
     pub enters: u64,
 }
 
-/// How many entries the queues of a ring have.
+/// The size of a ring's queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
     /// Enough for listeners and wake-ups.
@@ -66,13 +67,13 @@ impl Ring {
         Ok(Ring { uring, can_gather, enter_flags: flags.bits(), enters: 0 })
     }
 
-    /// Lets the receives of this ring take buffers from `table`.
+    /// Registers `table` as the source of this ring's receive buffers.
     ///
     /// # Safety
-    /// The buffers stay mapped while this ring may receive, and no other ring has received or will receive into them
-    /// if this one does.
+    /// The buffers must stay mapped while this ring may receive. If this ring receives into them, no other ring may
+    /// ever do so.
     pub unsafe fn register(&self, table: BufferTable) -> io::Result<()> {
-        // SAFETY: the table is page-aligned and has that many entries. The rest is the caller's promise.
+        // SAFETY: the table is page-aligned and has `RECEIVE_BUFFERS` entries. The caller guarantees the rest.
         unsafe {
             self.uring.submitter().register_buf_ring_with_flags(table.address(), RECEIVE_BUFFERS, BUFFER_GROUP, 0)
         }
@@ -88,7 +89,7 @@ impl Ring {
     /// Memory that `entry` points to stays valid and unaliased until its completion has been seen.
     pub unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
         loop {
-            // SAFETY: the caller's promise.
+            // SAFETY: guaranteed by the caller.
             if unsafe { self.uring.submission().push(entry) }.is_ok() {
                 return Ok(());
             }
@@ -101,9 +102,9 @@ impl Ring {
         }
     }
 
-    /// Submits what was pushed, runs the kernel's deferred work, and waits as told for a completion.
+    /// Submits the pushed entries, runs the kernel's deferred work, and waits for a completion according to `wait`.
     ///
-    /// A wait is for one completion and `gather` more, for [`GATHER_WAIT_US`] at most, and for any one after that.
+    /// The wait is for `1 + gather` completions during the first [`GATHER_WAIT_US`], and for any completion after that.
     pub fn enter(&mut self, wait: Wait, gather: u32) -> io::Result<()> {
         let timespec;
         let mut args = match wait {
@@ -123,7 +124,8 @@ impl Ring {
             Wait::Event | Wait::EventOr(_) => 1,
         };
         self.enters += 1;
-        // SAFETY: `args` and the time it points to live over the call; the flags are the documented ones of an extended argument.
+        // SAFETY: `args` and the timespec it points to outlive the call. The flags are those documented for an extended
+        // argument.
         let result = unsafe { self.uring.submitter().enter(pending as u32, want, self.enter_flags, Some(&args)) };
         match result {
             Ok(_) => Ok(()),
@@ -137,7 +139,7 @@ impl Ring {
         self.uring.completion().next()
     }
 
-    /// Completions that wait to be taken.
+    /// Returns the number of completions waiting to be taken.
     pub fn completions(&mut self) -> usize {
         self.uring.completion().len()
     }

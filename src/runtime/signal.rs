@@ -1,9 +1,10 @@
-//! An `eventfd` by which any other thread wakes an executor.
+//! An `eventfd` through which any other thread can wake an executor.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// An event descriptor: readable from a [`Signal::raise`] to the next [`Signal::take`], for [`Io::watch`](super::Io::watch).
+/// An eventfd for [`Io::watch`](super::Io::watch). It is readable from [`Signal::raise`] until the next
+/// [`Signal::take`].
 pub struct Signal(OwnedFd);
 
 impl Signal {
@@ -30,14 +31,14 @@ impl Signal {
     }
 }
 
-/// [`Signal::raise`] by the descriptor.
+/// Performs [`Signal::raise`] on a raw descriptor.
 pub(super) fn raise(fd: RawFd) {
     let one = 1u64;
-    // SAFETY: eight bytes of a live local are read. A full counter (EAGAIN) is a signal that is pending already.
+    // SAFETY: eight bytes of a live local are read. A full counter (EAGAIN) means that the signal is already pending.
     unsafe { libc::write(fd, (&raw const one).cast(), size_of::<u64>()) };
 }
 
-/// [`Signal::take`] by the descriptor.
+/// Performs [`Signal::take`] on a raw descriptor.
 pub(super) fn take(fd: RawFd) {
     let mut count = 0u64;
     // SAFETY: eight bytes are written to a live local. EAGAIN means that it was not raised.

@@ -1,20 +1,21 @@
-//! The scheduler time slice of a thread.
+//! Sets the scheduler time slice of a thread.
 //!
-//! A thread that serves clients asks for short slices: in return it waits less for its own turn wherever it shares a processor (EEVDF, Linux 6.12;
-//! `sched_setattr(2)`). That needs no privilege and changes no thread's share. Older kernels ignore it.
+//! A thread that serves clients requests short slices, which reduces its run-queue wait when it shares a CPU (EEVDF,
+//! Linux 6.12, `sched_setattr(2)`). This needs no privileges and does not change any thread's CPU share. Older kernels
+//! ignore it.
 
 use std::io;
 use std::mem::size_of;
 
-/// While clients wait: a tenth of what the kernel gives by default, and the work of some hundred commands.
+/// The slice for serving clients: one tenth of the kernel default, enough for a few hundred commands.
 const SERVING_NANOS: u64 = 300_000;
 
-/// What a thread does.
+/// The kind of work that a thread does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Answers clients.
     Serving,
-    /// Works through something for which nobody waits by the millisecond: the kernel's own slices.
+    /// Work that is not latency-sensitive. It uses the kernel's default slice.
     Background,
 }
 
@@ -27,16 +28,16 @@ struct Attributes {
     flags: u64,
     nice: i32,
     priority: u32,
-    /// Of a normal thread: its slice; 0 for the default.
+    /// The slice of a `SCHED_OTHER` thread, or 0 for the default.
     runtime_ns: u64,
     deadline_ns: u64,
     period_ns: u64,
 }
 
-/// Tells the scheduler of this thread's work. Threads of other policies than the normal one stay as they are.
+/// Sets this thread's time slice for `work`. Threads with a policy other than `SCHED_OTHER` are left unchanged.
 pub fn set(work: Work) -> io::Result<()> {
     let mut attributes = Attributes::default();
-    // SAFETY: the kernel writes at most `size` bytes of the structure, which any bytes are valid for.
+    // SAFETY: the kernel writes at most `size` bytes to the structure, and any bit pattern is valid for it.
     let got = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &mut attributes, size_of::<Attributes>(), 0) };
     if got != 0 {
         return Err(io::Error::last_os_error());
@@ -57,7 +58,7 @@ mod tests {
 
     fn slice_ns() -> u64 {
         let mut attributes = Attributes::default();
-        // SAFETY: as above.
+        // SAFETY: the kernel writes at most `size` bytes to the structure, and any bit pattern is valid for it.
         let got = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &mut attributes, size_of::<Attributes>(), 0) };
         assert_eq!(got, 0);
         attributes.runtime_ns
@@ -67,7 +68,7 @@ mod tests {
     fn the_kernel_takes_it_or_ignores_it() {
         let before = slice_ns();
         set(Work::Serving).expect("a normal thread");
-        // Kernels before 6.12 have no slices of one's own, and say 0.
+        // Kernels before 6.12 have no per-thread slices and report 0.
         assert!(slice_ns() == SERVING_NANOS || before == 0 && slice_ns() == 0);
         set(Work::Background).expect("a normal thread");
         assert_eq!(slice_ns(), before);

@@ -1,9 +1,11 @@
-//! The state of one connected socket, for either driver: its operations in flight and the buffers that the kernel uses for them.
+//! The state of one connected socket, for either driver: its operations in flight and the buffers that the kernel uses
+//! for them.
 //!
 //! Invariants
 //! - at most one receive and one send are in flight; the descriptor is closed only when neither is
 //! - the bytes of a send stay in `Sending`, at a fixed address, until it completes
-//! - the next piece of a generated reply is produced only when all earlier output has been submitted and the previous piece has been sent
+//! - the next piece of a generated reply is produced only when all earlier output has been submitted and the previous
+//!   piece has been sent
 //! - with a [`Transport`](super::transport::Transport), only bytes that it has encoded are sent
 
 use std::io::IoSlice;
@@ -17,14 +19,14 @@ use super::limits::{SEALED_BYTES, SEND_BYTES, SEND_PIECES};
 use super::transport::Layer;
 use crate::resp::{Attachment, Out};
 
-/// What the receiving side is doing.
+/// The state of a socket's receiving side.
 pub enum Receiving {
     Idle,
-    /// Whatever comes is received.
+    /// Receiving continuously.
     Armed,
-    /// io_uring found no buffer, and is asked again when there may be one.
+    /// io_uring found no buffer. The receive is re-armed when one may be free.
     Starved,
-    /// io_uring is being told to stop; what arrives before the end is still delivered.
+    /// The io_uring receive is being cancelled. Bytes that arrive until then are still delivered.
     Stopping,
     /// One receive into the spare capacity of this vector, up to `max` bytes.
     Into {
@@ -36,15 +38,15 @@ pub enum Receiving {
 /// A send in flight.
 pub struct Sending {
     out: Out,
-    /// Bytes of the buffer that have left.
+    /// The number of bytes sent from `out.buf`.
     sent: usize,
-    /// Attachments that have left.
+    /// The number of attachments sent completely.
     passed: usize,
-    /// Of the bytes at hand of the next attachment, how many have left.
+    /// The number of bytes sent from the current piece of the next attachment.
     begun: usize,
-    /// What [`Out::len`] counts of the buffer and the attachments that have not left.
+    /// The share of [`Out::len`] that belongs to the unsent buffer bytes and attachments.
     held: usize,
-    /// What a transport has made of the next `sealed_from` bytes, and how much of that has left.
+    /// The transport's encoding of the next `sealed_from` plaintext bytes. `sealed_sent` bytes of it have been sent.
     sealed: Vec<u8>,
     sealed_from: usize,
     sealed_sent: usize,
@@ -52,23 +54,24 @@ pub struct Sending {
     header: libc::msghdr,
 }
 
-/// What is to be sent next.
+/// The data for the next send operation.
 pub enum Outgoing<'a> {
     Bytes(&'a [u8]),
-    /// Pieces that belong together.
+    /// Several buffers for one `sendmsg`.
     Gathered(&'a libc::msghdr),
 }
 
-/// What epoll has said of a socket. It says so once: what is not done about it at once must be remembered.
+/// The readiness that epoll has reported for a socket. Edge-triggered events are reported only once, so they must be
+/// remembered.
 #[derive(Clone, Copy, Default)]
 pub struct Readiness {
     /// There may be something to receive.
     pub readable: bool,
-    /// A receive that does not fill its buffer may have left something: the end of the stream, an error, urgent data.
+    /// Whether a short read may have left something pending: the end of the stream, an error or urgent data.
     pub more: bool,
-    /// It waits for its turn to be read.
+    /// Whether a read of this socket is queued.
     pub queued: bool,
-    /// A send waits for room.
+    /// Whether a send is waiting for buffer space.
     pub blocked: bool,
 }
 
@@ -80,15 +83,15 @@ pub struct Socket {
     pub sending: Option<Box<Sending>>,
     /// The address that is being connected to. Boxed, as the kernel keeps a pointer to it.
     pub connecting: Option<Box<SockAddr>>,
-    /// Nobody waits for the end of the send.
+    /// Whether the send in flight is quiet, so that its completion is not urgent.
     pub quiet: bool,
     /// A finished send's memory, kept for the next one.
     spare: Option<Box<Sending>>,
     pub closing: bool,
-    /// The window of activity in which it last received something.
+    /// The activity window in which the socket last received data.
     pub seen: u32,
     pub ready: Readiness,
-    /// What stands between the service and the wire, if anything does.
+    /// The transport between the service and the wire, if any.
     pub layer: Option<Box<Layer>>,
 }
 
@@ -109,25 +112,25 @@ impl Socket {
         }
     }
 
-    /// A socket that nothing is behind, and that is never used.
+    /// Returns a placeholder socket that has no descriptor and is never used.
     pub fn closed() -> Socket {
         Socket { closing: true, ..Socket::new(-1, 0) }
     }
 
     pub fn as_fd(&self) -> BorrowedFd<'_> {
-        // SAFETY: the socket owns the descriptor. One that nothing is behind is never asked.
+        // SAFETY: the socket owns the descriptor. This is never called on a socket without one.
         unsafe { BorrowedFd::borrow_raw(self.fd) }
     }
 
     /// Begins to receive into the spare capacity of `buffer`, up to `max` bytes.
     pub fn receive_into(&mut self, buffer: Vec<u8>, max: usize) {
-        // Another buffer would be freed while the kernel writes to it.
+        // The previous buffer would be freed while the kernel writes to it.
         assert!(matches!(self.receiving, Receiving::Idle), "a second receive on a socket");
         debug_assert!(max > 0 && buffer.capacity() > buffer.len());
         self.receiving = Receiving::Into { buffer, max };
     }
 
-    /// Where that receive may write.
+    /// Returns the memory that the pending [`Socket::receive_into`] may write to.
     pub fn room(&mut self) -> &mut [MaybeUninit<u8>] {
         match &mut self.receiving {
             Receiving::Into { buffer, max } => {
@@ -139,14 +142,14 @@ impl Socket {
         }
     }
 
-    /// Takes back the buffer of a receive that has ended, with `received` bytes more in it.
+    /// Returns the buffer of a completed receive, extended by `received` bytes.
     ///
     /// # Safety
-    /// The kernel has written so many bytes to the spare capacity.
+    /// The kernel must have written `received` bytes to the spare capacity.
     pub unsafe fn received_into(&mut self, received: usize) -> Option<Vec<u8>> {
         match mem::replace(&mut self.receiving, Receiving::Idle) {
             Receiving::Into { mut buffer, .. } => {
-                // SAFETY: the caller's promise.
+                // SAFETY: guaranteed by the caller.
                 unsafe { buffer.set_len(buffer.len() + received) };
                 Some(buffer)
             }
@@ -157,10 +160,11 @@ impl Socket {
         }
     }
 
-    /// Begins to send `out`, which is owned here until [`Socket::sent`] hands it back. If it is `quiet`, nobody waits for its end.
+    /// Starts sending `out`, which the socket owns until [`Socket::sent`] returns it. With `quiet`, the completion is
+    /// not urgent.
     pub fn send(&mut self, out: Out, quiet: bool) {
         debug_assert!(!out.is_empty());
-        // Its bytes would be freed while the kernel reads them.
+        // The previous send's bytes would be freed while the kernel reads them.
         assert!(self.sending.is_none(), "a second send on a socket");
         let mut sending = self.spare.take().unwrap_or_else(|| Box::new(Sending::new()));
         sending.begin(out);
@@ -168,7 +172,7 @@ impl Socket {
         self.quiet = quiet;
     }
 
-    /// Whether a quiet send is done when so many bytes more have left.
+    /// Returns whether sending `bytes` more bytes completes a quiet send.
     pub fn ends_quietly(&self, bytes: usize) -> bool {
         let is_rest = |sending: &Sending| {
             let bytes = if self.layer.is_some() { sending.unsealed(bytes) } else { bytes };
@@ -177,7 +181,8 @@ impl Socket {
         self.quiet && self.sending.as_deref().is_some_and(is_rest)
     }
 
-    /// What is to be sent next, if anything can be; the same again until some of it has left.
+    /// Returns the data to send next, if sending is possible. It returns the same data until [`Socket::sent`] is
+    /// called.
     pub fn outgoing(&mut self) -> Option<Outgoing<'_>> {
         let sending = self.sending.as_mut()?;
         match &mut self.layer {
@@ -187,7 +192,8 @@ impl Socket {
         }
     }
 
-    /// Takes account of `bytes` that have left: how many of the service's those are, and the finished buffer, emptied, unless more is to follow.
+    /// Records that `bytes` were sent on the wire. Returns the corresponding plaintext byte count, and the emptied
+    /// buffer if the send is complete.
     pub fn sent(&mut self, mut bytes: usize) -> (usize, Option<Out>) {
         let Some(sending) = &mut self.sending else { return (bytes, Some(Out::default())) };
         if self.layer.is_some() {
@@ -199,7 +205,7 @@ impl Socket {
         (bytes, sending.is_done().then(|| self.take_send()))
     }
 
-    /// Bytes held for the send in flight.
+    /// Returns the number of bytes held for the send in flight.
     pub fn held_bytes(&self) -> usize {
         self.sending.as_ref().map_or(0, |sending| sending.held_bytes())
     }
@@ -213,22 +219,22 @@ impl Socket {
         out
     }
 
-    /// Whether the kernel still holds memory or a reference of this socket.
+    /// Returns whether the kernel still holds memory of this socket or a reference to it.
     pub fn busy(&self) -> bool {
         !matches!(self.receiving, Receiving::Idle) || self.sending.is_some() || self.connecting.is_some()
     }
 
-    /// Whether the service waits for something to be received.
+    /// Returns whether the service is waiting for a receive.
     pub fn is_receiving(&self) -> bool {
         !matches!(self.receiving, Receiving::Idle)
             || self.layer.as_ref().is_some_and(|layer| layer.into.is_some() || layer.connecting)
     }
 
-    /// Lets the transport say its last words, where nothing is being sent.
+    /// Sends the transport's close notification, unless a send is in flight.
     pub fn say_goodbye(&mut self) {
         let Some(layer) = &mut self.layer else { return };
         if !layer.is_open {
-            // It waits for a handshake that does not come.
+            // Drop a send that waits for a handshake that will never finish.
             self.sending = None;
         }
         if self.sending.is_none() {
@@ -236,7 +242,7 @@ impl Socket {
         }
     }
 
-    /// Gives back memory that an idle connection does not need.
+    /// Frees memory that an idle connection does not need.
     pub fn shed(&mut self) {
         self.spare = None;
     }
@@ -268,7 +274,7 @@ impl Sending {
         self.out = out;
     }
 
-    /// The next so many bytes have left. Of what was sealed that may be none yet.
+    /// Advances past `bytes` sent plaintext bytes. This can be 0 while an encoded chunk is partly sent.
     fn advance(&mut self, mut bytes: usize) {
         while let Some((offset, part)) = self.out.attached.get_mut(self.passed) {
             let before = bytes.min(*offset - self.sent);
@@ -308,7 +314,7 @@ impl Sending {
         }
     }
 
-    /// What is to be sent next; the same again until some of it has left.
+    /// Returns the data to send next. It returns the same data until [`Sending::advance`] is called.
     fn next(&mut self) -> Outgoing<'_> {
         if self.out.attached.is_empty() {
             let rest = &self.out.buf[self.sent..];
@@ -321,7 +327,7 @@ impl Sending {
         Outgoing::Gathered(&self.header)
     }
 
-    /// The same as `layer` says it.
+    /// Returns the data to send next, encoded by `layer`.
     fn seal(&mut self, layer: &mut Layer) -> &[u8] {
         if self.sealed_sent == self.sealed.len() {
             self.sealed.clear();
@@ -336,16 +342,16 @@ impl Sending {
         &self.sealed[self.sealed_sent..]
     }
 
-    /// How many bytes of the service's have left with the next `bytes` of the wire: all that were sealed together, or none yet.
+    /// Returns the plaintext bytes completed by sending `bytes` more wire bytes: the whole encoded chunk, or 0.
     fn unsealed(&self, bytes: usize) -> usize {
         if self.sealed_sent + bytes == self.sealed.len() { self.sealed_from } else { 0 }
     }
 
-    /// Collects what is sent next: as many pieces as one send may have, and up to `room` bytes.
+    /// Collects the buffers for the next send, up to [`SEND_PIECES`] buffers and `room` bytes.
     fn gather(&mut self, mut room: usize) {
         let pieces = &mut self.pieces;
         pieces.clear();
-        // Whether there is room for more.
+        // Adds a buffer, and returns whether there is room for more.
         let mut add = |bytes: &[u8]| {
             let bytes = &bytes[..bytes.len().min(room)];
             if !bytes.is_empty() {
@@ -387,7 +393,7 @@ mod tests {
             .collect()
     }
 
-    /// What leaves when the kernel takes up to `step` bytes at a time; `look` sees each send.
+    /// Returns the bytes sent when the kernel accepts up to `step` bytes at a time. Calls `look` for each send.
     fn sent(out: Out, step: usize, mut look: impl FnMut(&Sending)) -> Vec<u8> {
         let mut sending = Sending::new();
         sending.begin(out);
@@ -396,7 +402,7 @@ mod tests {
             sending.gather(SEND_BYTES);
             look(&sending);
             let mut bytes = text(&sending.pieces);
-            assert!(!bytes.is_empty(), "a send of nothing would end nothing");
+            assert!(!bytes.is_empty(), "an empty send would make no progress");
             bytes.truncate(step);
             sending.advance(0);
             sending.advance(bytes.len());
@@ -417,14 +423,14 @@ mod tests {
             (8, Bytes::from_static(b"!").into()),
             (8, draws(2)),
         ];
-        // Each suffix of the list once, so that any part may be the first.
+        // Try each suffix of the list, so that every part comes first once.
         for first in 0..=parts.len() {
             let out = || Out::with(b"headtail", parts[first..].iter().cloned());
             let whole = out().to_vec();
             for step in 1..=whole.len() {
                 let mut held = usize::MAX;
                 let sent = sent(out(), step, |sending| {
-                    assert!(sending.held_bytes() <= held, "what has left is held no more");
+                    assert!(sending.held_bytes() <= held, "sent bytes must be released");
                     held = sending.held_bytes();
                 });
                 assert_eq!(sent, whole, "{step} bytes at a time");
@@ -442,7 +448,7 @@ mod tests {
             sending.gather(SEND_BYTES);
             let bytes = text(&sending.pieces);
             assert!(!bytes.is_empty() && bytes.len() <= 4 + PIECE_BYTES);
-            // The kernel takes only a part: the rest of the piece is what follows.
+            // The kernel accepts only half, so the next send continues with the rest of the piece.
             sending.advance(bytes.len() / 2);
             sending.gather(SEND_BYTES);
             assert_eq!(text(&sending.pieces), bytes[bytes.len() / 2..]);

@@ -1,4 +1,4 @@
-//! Starting the executors: what the machine allows, and a thread with its driver for each.
+//! Starts the executors: checks what the host supports, and creates a thread and a driver for each executor.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -25,11 +25,11 @@ pub enum StartError {
     Kernel {
         release: String,
     },
-    /// io_uring is switched off or forbidden.
+    /// io_uring is disabled or forbidden.
     Forbidden {
         sysctl: Option<String>,
     },
-    /// RLIMIT_MEMLOCK does not suffice.
+    /// RLIMIT_MEMLOCK is too low.
     MemoryLock {
         limit_bytes: u64,
     },
@@ -60,7 +60,7 @@ impl fmt::Display for StartError {
             StartError::MemoryLock { limit_bytes } => write!(
                 f,
                 "the limit of locked memory is {limit_bytes} bytes, too low for io_uring. Raise it to 8 MiB for each shard and \
-                 8 beside, or lift it: 'ulimit -l unlimited', LimitMEMLOCK=infinity in a systemd unit, or '--ulimit memlock=-1' for a container."
+                 8 MiB more, or lift it: 'ulimit -l unlimited', LimitMEMLOCK=infinity in a systemd unit, or '--ulimit memlock=-1' for a container."
             ),
             StartError::Other { what, error } => write!(f, "{what}: {error}"),
         }
@@ -69,7 +69,7 @@ impl fmt::Display for StartError {
 
 impl std::error::Error for StartError {}
 
-/// The CPUs this process may run on.
+/// Returns the CPUs that this process may run on.
 pub fn available_cpus() -> Vec<usize> {
     // SAFETY: an all-zero set is a valid one, and the call fills it up to its size.
     let set = unsafe {
@@ -81,21 +81,21 @@ pub fn available_cpus() -> Vec<usize> {
     (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
 }
 
-/// What glommio refuses to do without.
+/// The minimum RLIMIT_MEMLOCK that glommio requires.
 const MIN_MEMORY_LOCK_BYTES: u64 = 512 * 1024;
 
-/// The driver that the executors get.
+/// The driver selected for the executors.
 #[derive(Debug)]
 pub struct Choice {
     kind: DriverKind,
-    /// Nobody has named it: where it fails, epoll takes its place.
+    /// Whether no driver was configured, so that epoll may replace a failing io_uring.
     free: bool,
-    /// Why it is epoll, though io_uring would have been better.
+    /// The reason for falling back from io_uring to epoll.
     why: Option<StartError>,
 }
 
 impl Choice {
-    /// The driver that is `wanted`, or the best that this host allows; to be made before anything is started.
+    /// Selects the `wanted` driver, or the best one that this host allows. Call this before starting anything.
     pub fn new(wanted: Option<DriverKind>) -> Result<Choice, StartError> {
         let kind = wanted.unwrap_or(DriverKind::IoUring);
         let allowed = if kind == DriverKind::IoUring { check_io_uring() } else { Ok(()) };
@@ -110,7 +110,7 @@ impl Choice {
     }
 }
 
-/// Checks whether the kernel and the limits allow what the io_uring driver does.
+/// Checks whether the kernel and the resource limits support the io_uring driver.
 fn check_io_uring() -> Result<(), StartError> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned();
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse::<u32>().unwrap_or(0));
@@ -159,8 +159,8 @@ pub struct Cpus {
 }
 
 impl Executors {
-    /// Starts the shards of `cpus` that are not among `members`, as [`start`] does. Also returns the links to them for each member, in the order of
-    /// [`Io::executors`].
+    /// Starts the shards in `cpus` that are not among `members`, like [`start`]. Also returns each existing member's
+    /// links to the new shards, in the order of [`Io::executors`].
     pub fn start_more<M: Send + 'static>(
         &self,
         members: Members<M>,
@@ -174,7 +174,7 @@ impl Executors {
         self.threads.extend(more.threads);
     }
 
-    /// Waits until all have ended.
+    /// Waits until all executors have stopped.
     pub fn join(self) -> Result<(), String> {
         for thread in self.threads {
             let outcome = thread.join().map_err(|_| "An executor has panicked")?;
@@ -184,17 +184,18 @@ impl Executors {
     }
 }
 
-/// Descriptors an executor keeps open at most: our ring (two while it is replaced), glommio's three, and what they wake each other with.
+/// The most descriptors that an executor keeps open: its ring (two during replacement), glommio's three, and the
+/// eventfds for wake-ups.
 pub const FILES_AN_EXECUTOR: u64 = 8;
 
-/// About how much of `used_memory` the executors of `shards` empty shards take once each has sent to all others.
+/// Estimates the `used_memory` of the executors for `shards` empty shards, once each has sent a message to all others.
 pub fn executor_bytes(shards: usize) -> usize {
     const BYTES_PER_EXECUTOR: usize = 128 * 1024;
     const BYTES_PER_MAILBOX: usize = 1024;
     (shards + 1) * (BYTES_PER_EXECUTOR + shards * BYTES_PER_MAILBOX)
 }
 
-/// A thread with its driver, for the service that is to run there.
+/// An executor thread with its driver, ready to run a service.
 pub struct Seat<'a, M> {
     io: Io<M>,
     buffers: Buffers,
@@ -206,7 +207,8 @@ impl<M> Seat<'_, M> {
         self.io.id()
     }
 
-    /// Makes the service and runs it until it stops. `started` is called once all services are there, and may spawn tasks.
+    /// Creates the service and runs it until it stops. `started` is called once all services exist, and may spawn
+    /// tasks.
     pub fn serve<S: Service<Message = M>>(
         self,
         make: impl FnOnce(&mut Io<M>) -> S,
@@ -218,7 +220,7 @@ impl<M> Seat<'_, M> {
         })
     }
 
-    /// The same, but `started` may block, and the executor ends at once if it returns false.
+    /// Like [`Seat::serve`], but `started` may block, and the executor stops immediately if it returns false.
     pub fn serve_if<S: Service<Message = M>>(
         mut self,
         make: impl FnOnce(&mut Io<M>) -> S,
@@ -237,8 +239,8 @@ impl<M> Seat<'_, M> {
     }
 }
 
-/// Starts the executors of `cpus`. On its thread `run` takes the seat, with the service that is to serve there.
-/// Returns when all services are there.
+/// Starts the executors in `cpus`. `run` is called on each executor's thread and must start a service on the [`Seat`].
+/// Returns once all services exist.
 pub fn start<M: Send + 'static>(
     mut choice: Choice,
     cpus: &Cpus,
@@ -246,7 +248,7 @@ pub fn start<M: Send + 'static>(
 ) -> Result<Executors, StartError> {
     clock::TickRate::measure();
     let (executors, _) = match start_with(choice.kind, Members::default(), cpus, run.clone()) {
-        // One ring was allowed, so many are not.
+        // The host allowed one ring, but not one per executor.
         Err(why) if choice.free && choice.kind == DriverKind::IoUring => {
             choice = Choice::instead(why);
             start_with(choice.kind, Members::default(), cpus, run)
@@ -274,11 +276,11 @@ fn start_with<M: Send + 'static>(
     let Extension { links, ends } = members
         .extend(cpus.shards.len())
         .map_err(|error| StartError::Other { what: "eventfd", error: error.to_string() })?;
-    // No service is made before all drivers are there; an executor whose signal is dropped ends.
+    // No service is created until all drivers exist. An executor whose signal is dropped exits.
     let mut signals = Vec::new();
     let all_made = Arc::new(Barrier::new(ends.len() + 1));
     let mut threads = Vec::new();
-    // One at a time, so that no executor takes the room that another has checked for.
+    // Start one at a time, so that no executor uses up resources that another has just checked for.
     let started = ends.into_iter().try_for_each(|mailboxes| {
         let (run, all_made) = (run.clone(), all_made.clone());
         let ((signal, go), (ready, driver)) = (mpsc::channel(), mpsc::channel());
@@ -293,7 +295,7 @@ fn start_with<M: Send + 'static>(
             SpawnError::Thread(error) => StartError::Other { what: "thread", error: error.to_string() },
             SpawnError::Executor(error) => ring_error("executor", error),
         })?);
-        let made = driver.recv().unwrap_or_else(|_| Err(io::Error::other("the executor ended at its start")));
+        let made = driver.recv().unwrap_or_else(|_| Err(io::Error::other("the executor exited during start-up")));
         made.map_err(|error| match kind {
             DriverKind::IoUring => ring_error("io_uring", error),
             DriverKind::Epoll => StartError::Other { what: "epoll", error: error.to_string() },
@@ -306,7 +308,7 @@ fn start_with<M: Send + 'static>(
         return Err(error);
     }
     for signal in signals {
-        // An executor that has ended since is noticed when it is joined.
+        // An executor that has exited in the meantime is noticed when it is joined.
         let _ = signal.send(());
     }
     all_made.wait();
@@ -322,7 +324,7 @@ fn serve<M: Send + 'static>(
     all_made: &Barrier,
 ) -> io::Result<()> {
     if let Err(error) = slice::set(slice::Work::Serving) {
-        // A sandbox may forbid it, and all it would do is to shorten waits.
+        // A sandbox may forbid this call. It only shortens waits, so the failure is harmless.
         tracing::debug!("sched_setattr for an executor: {error}");
     }
     let (io, buffers) = match Io::new(kind, mailboxes) {
@@ -339,7 +341,7 @@ fn serve<M: Send + 'static>(
     }
     let ended = run(Seat { io, buffers, all_made });
     if let Err(error) = &ended {
-        // Half a node is worse than none, and those that still run would wait for this one's answers for ever.
+        // A partly running node is worse than none: the other executors would wait forever for replies from this one.
         let thread = thread::current();
         tracing::error!("{} failed on {}, the process ends: {error}", kind.name(), thread.name().unwrap_or_default());
         std::process::abort();

@@ -1,12 +1,12 @@
-//! Tasks beside the reactor: work that goes on over several ticks, written as one function.
+//! Async tasks that run alongside the reactor, for work that spans several ticks.
 //!
 //! Invariants
-//! - a task waits only for what this module offers: time, a tick, a [`oneshot`](Tasks::oneshot). So the reactor knows by itself whether any can
-//!   run, and an executor sleeps in one place only, its ring
-//! - a task is polled only after something that it waits for has happened
-//! - tasks run between two ticks, each at most once, in the order in which they were woken
+//! - A task awaits only futures from this module: a sleep, a tick or a [`oneshot`](Tasks::oneshot). The reactor
+//!   therefore knows whether any task is ready, and an executor sleeps only in its driver.
+//! - A task is polled only after an event that it awaits has happened.
+//! - Tasks run between two ticks, each at most once, in the order in which they were woken.
 //!
-//! Nothing here crosses threads, so a task is woken by its place in a list and not by a [`Waker`].
+//! Nothing here crosses threads, so a task is woken by its index rather than by a [`Waker`].
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -27,13 +27,13 @@ pub struct Tasks(Rc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// `None` while a task runs.
+    /// The spawned futures. An entry is `None` while its task is running.
     tasks: RefCell<Slab<Option<Work>>>,
-    /// Tasks that can go on, each once.
+    /// The indices of runnable tasks, without duplicates.
     ready: RefCell<VecDeque<usize>>,
-    /// The task that runs.
+    /// The index of the running task.
     current: Cell<usize>,
-    /// Waits that end with the tick.
+    /// The wake events that fire at the end of the tick.
     next_tick: RefCell<Vec<Rc<Wake>>>,
     timers: RefCell<BinaryHeap<Reverse<Timer>>>,
     next_timer: Cell<u64>,
@@ -62,7 +62,7 @@ impl Ord for Timer {
     }
 }
 
-/// One thing that a task waits for, or will.
+/// A one-time event that a task can await.
 struct Wake {
     tasks: Tasks,
     state: Cell<WakeState>,
@@ -70,9 +70,9 @@ struct Wake {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WakeState {
-    /// It has not happened, and nobody has asked for it yet.
+    /// The event has not happened, and no task has polled it yet.
     Unasked,
-    /// This task waits for it.
+    /// The task with this index awaits the event.
     Awaited(usize),
     Happened,
 }
@@ -82,7 +82,7 @@ impl Wake {
         Rc::new(Wake { tasks: tasks.clone(), state: Cell::new(WakeState::Unasked) })
     }
 
-    /// It has happened: the task that waits for it, if one does, can go on.
+    /// Fires the event, and makes the task that awaits it runnable.
     fn wake(&self) {
         if let WakeState::Awaited(task) = self.state.replace(WakeState::Happened) {
             self.tasks.0.ready.borrow_mut().push_back(task);
@@ -97,7 +97,7 @@ impl Wake {
         Poll::Pending
     }
 
-    /// Nobody waits for it any more.
+    /// Cancels the wait, so that the event wakes no task.
     fn forget(&self) {
         self.state.set(WakeState::Happened);
     }
@@ -120,20 +120,20 @@ impl Drop for Waiting {
 }
 
 impl Tasks {
-    /// Starts a task, which first runs when the present tick is over. It may await only what this module offers.
+    /// Spawns a task, which first runs after the current tick. It may await only futures from this module.
     pub fn spawn(&self, future: impl Future<Output = ()> + 'static) {
         let task = self.0.tasks.borrow_mut().insert(Some(Box::pin(future)));
         self.0.ready.borrow_mut().push_back(task);
     }
 
-    /// Lets the reactor run before the task goes on: one whole tick.
+    /// Yields to the reactor for one full tick.
     pub fn turn(&self) -> impl Future<Output = ()> + use<> {
         let wake = Wake::new(self);
         self.0.next_tick.borrow_mut().push(wake.clone());
         Waiting(wake)
     }
 
-    /// Waits at least that long.
+    /// Waits for at least `duration`.
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + use<> {
         let wake = Wake::new(self);
         let order = self.0.next_timer.get();
@@ -143,13 +143,13 @@ impl Tasks {
         Waiting(wake)
     }
 
-    /// A value that one part of the executor hands to another.
+    /// Creates a channel that passes one value within this executor.
     pub fn oneshot<T>(&self) -> (Sender<T>, Receiver<T>) {
         let shared = Rc::new(Shared { wake: Wake::new(self), value: RefCell::new(None) });
         (Sender(shared.clone()), Receiver(shared))
     }
 
-    /// Runs the tasks that could go on when this was called; whether there were any.
+    /// Runs the tasks that are ready at the time of the call. Returns whether there were any.
     pub(super) fn run_ready(&self) -> bool {
         let count = self.0.ready.borrow().len();
         for _ in 0..count {
@@ -172,7 +172,7 @@ impl Tasks {
         }
     }
 
-    /// Whether a task can go on, or waits for a tick and nothing else.
+    /// Returns whether any task is ready or is waiting only for a tick.
     pub(super) fn want_tick(&self) -> bool {
         !self.0.ready.borrow().is_empty() || !self.0.next_tick.borrow().is_empty()
     }
@@ -181,7 +181,7 @@ impl Tasks {
         self.0.timers.borrow().peek().map(|Reverse(timer)| timer.deadline)
     }
 
-    /// Ends the waits for a tick, and those whose time has come.
+    /// Wakes the tasks that wait for a tick or whose timer has expired.
     pub(super) fn wake_due(&self, now: Instant) {
         self.0.next_tick.borrow_mut().drain(..).for_each(|wake| wake.wake());
         let mut timers = self.0.timers.borrow_mut();
@@ -202,7 +202,7 @@ pub struct Sender<T>(Rc<Shared<T>>);
 
 impl<T> Sender<T> {
     pub fn send(self, value: T) {
-        // Its drop wakes who waits.
+        // Dropping `self` wakes the receiver.
         *self.0.value.borrow_mut() = Some(value);
     }
 }
@@ -233,14 +233,14 @@ impl<T> Drop for Receiver<T> {
 mod tests {
     use super::*;
 
-    /// A task that writes down what it does, and the log.
+    /// Returns a shared log and a function that appends to it.
     fn log() -> (Rc<RefCell<Vec<&'static str>>>, impl Fn(&'static str)) {
         let log = Rc::new(RefCell::new(Vec::new()));
         let writer = log.clone();
         (log, move |line| writer.borrow_mut().push(line))
     }
 
-    /// An answer that nobody waits for yet makes no task runnable: an executor would turn without end for it.
+    /// A value that is not awaited yet must not make a task runnable, or the executor would spin.
     #[test]
     fn an_early_answer_waits_to_be_asked_for() {
         let tasks = Tasks::default();
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!((seen.borrow().len(), tasks.next_deadline()), (2, None));
     }
 
-    /// Who started it may go on as long as it likes.
+    /// The spawning task may continue for as long as it needs.
     #[test]
     fn what_a_task_starts_runs_after_the_next_tick() {
         let tasks = Tasks::default();

@@ -13,7 +13,7 @@ use super::{ExecutorId, mailbox};
 use crate::resp::{Attachment, Draws, Pool, Proto};
 use crate::types::dice::Dice;
 
-/// The I/O of the replication executor and of so many shards, which reach each other. None of them ever sleeps.
+/// Returns connected I/O for the control executor and `shards` shards. None of them ever sleeps.
 pub fn mesh<M>(shards: usize) -> io::Result<Vec<Io<M>>> {
     let ends = mailbox::mesh(shards)?;
     ends.into_iter().map(|mailboxes| Ok(Io::new(DriverKind::Epoll, mailboxes)?.0)).collect()
@@ -23,23 +23,23 @@ pub fn core<S: Service>(service: S, io: Io<S::Message>) -> Rc<Core<S>> {
     Rc::new(Core { service: RefCell::new(service), io: RefCell::new(io), tasks: Tasks::default() })
 }
 
-/// The next message from an executor, if one has arrived.
+/// Takes the next message from an executor, if one has arrived.
 pub fn take<M>(io: &mut Io<M>, from: ExecutorId) -> Option<M> {
     io.mailboxes.adopt_queues();
     io.mailboxes.take(from)
 }
 
-/// Whether a message of anybody has arrived.
+/// Returns whether a message has arrived from any executor.
 pub fn has_mail<M>(io: &Io<M>) -> bool {
     io.mailboxes.waiting()
 }
 
-/// Sends what was posted.
+/// Flushes the posted messages.
 pub fn flush<M>(io: &mut Io<M>) {
     io.flush_messages();
 }
 
-/// Lets those tasks of a core run that can. Whether there were any.
+/// Runs the ready tasks of `core`. Returns whether there were any.
 pub fn run_tasks<S: Service>(core: &Core<S>) -> bool {
     core.tasks.wake_due(Instant::now());
     let mut any = false;
@@ -49,7 +49,7 @@ pub fn run_tasks<S: Service>(core: &Core<S>) -> bool {
     any
 }
 
-/// The I/O of an executor without a service, and where it receives.
+/// The I/O and receive buffers of an executor without a service.
 pub struct Lone {
     pub io: Io<()>,
     buffers: Buffers,
@@ -61,27 +61,27 @@ impl Lone {
         Ok(Lone { io, buffers })
     }
 
-    /// One with each driver that this machine has.
+    /// Returns one instance for each driver that this machine supports.
     pub fn with_each_driver() -> impl Iterator<Item = Lone> {
         drivers().map(|kind| Lone::new(kind).expect("a driver"))
     }
 
-    /// Sleeps until something happens, and tells it.
-    pub fn tick(&mut self, tell: impl FnMut(&mut Io<()>, Event<'_>)) {
+    /// Sleeps until there are events, and delivers them.
+    pub fn tick(&mut self, deliver: impl FnMut(&mut Io<()>, Event<'_>)) {
         let has_events = self.io.hand_over();
         self.io.enter(if has_events { Wait::No } else { Wait::Event }).expect("the kernel");
-        reactor::deliver_events(&mut self.io, &mut self.buffers, tell);
+        reactor::deliver_events(&mut self.io, &mut self.buffers, deliver);
     }
 }
 
-/// Those that this machine has.
+/// Returns the drivers that this machine supports.
 pub fn drivers() -> impl Iterator<Item = DriverKind> {
     [DriverKind::Epoll, DriverKind::IoUring]
         .into_iter()
         .filter(|kind| *kind == DriverKind::Epoll || Ring::new(Size::Small).is_ok())
 }
 
-/// So many numbers, made while they are sent.
+/// Returns an attachment that generates `count` numbers while it is being sent.
 pub fn draws(count: u64) -> Attachment {
     let mut pool = Pool::new(Proto::Resp2);
     [1, 22, 333].into_iter().for_each(|number| pool.add(|out| out.int(number)));

@@ -1,11 +1,13 @@
-//! The threads that executors run on: inside a glommio executor with io_uring, plain with epoll.
+//! Spawns the threads that executors run on: inside a glommio executor for io_uring, and plain threads for epoll.
 //!
-//! Guarantee: a thread that cannot be started is an error for the caller and never ends the process, so a node that
-//! adds shards at a limit of threads, descriptors or locked memory keeps serving.
+//! Invariants
+//! - A thread that cannot be started is an error for the caller and never ends the process. A node that hits a limit on
+//!   threads, descriptors or locked memory while adding shards keeps serving.
 //!
-//! glommio panics if it cannot start its helper thread, and a panic aborts the process. So a trial thread first checks
-//! that there is room. Another process may take that room before glommio does. For that case a panic hook reports the
-//! error and parks the thread for good: until its job arrives, the thread holds nothing that another one needs.
+//! glommio panics if it cannot start its helper thread, and a panic aborts the process. A trial thread therefore checks
+//! first that another thread is allowed. Another process may still use up the limit before glommio starts. In that case
+//! a panic hook reports the error and parks the thread forever. This is safe because the thread holds no shared
+//! resources until its job arrives.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,9 +22,9 @@ use tracing::warn;
 use super::io::DriverKind;
 use crate::base::memory;
 
-/// The least memory that glommio registers for its own I/O, of which we do none.
+/// The minimum memory that glommio registers for its own I/O, which Basalt does not use.
 const GLOMMIO_IO_BYTES: usize = 64 * 1024;
-/// Depth of glommio's own rings, likewise.
+/// The depth of glommio's own rings, which Basalt does not use.
 const GLOMMIO_RING_DEPTH: usize = 8;
 /// How long the kernel may take to stop counting a trial thread that has ended.
 const TRIAL_RELEASE_WAIT: Duration = Duration::from_secs(1);
@@ -38,14 +40,14 @@ pub enum SpawnError {
 type Report = mpsc::Sender<Result<(), SpawnError>>;
 
 thread_local! {
-    /// Where the outcome of this thread's start goes, until it is known.
+    /// The channel for reporting this thread's start-up result, until it has been reported.
     static STARTING: Cell<Option<Report>> = const { Cell::new(None) };
 }
 
 /// A thread that runs a job. Its result is `None` only if [`spawn`] has failed.
 pub type Thread<T> = JoinHandle<Option<T>>;
 
-/// Runs `job` on a new thread, bound to `cpu` if there is one. Returns once the thread has all that it needs.
+/// Runs `job` on a new thread, pinned to `cpu` if given. Returns once the thread has acquired all its resources.
 pub fn spawn<T: Send + 'static>(
     kind: DriverKind,
     name: &str,
@@ -54,7 +56,7 @@ pub fn spawn<T: Send + 'static>(
 ) -> Result<Thread<T>, SpawnError> {
     static SERIAL: AtomicUsize = AtomicUsize::new(1);
     let name = match kind {
-        // As glommio names its threads.
+        // Follows glommio's thread naming.
         DriverKind::IoUring => format!("{name}-{}", SERIAL.fetch_add(1, Ordering::Relaxed)),
         DriverKind::Epoll => name.to_owned(),
     };
@@ -72,13 +74,13 @@ pub fn spawn<T: Send + 'static>(
         }
     };
     let thread = thread::Builder::new().name(name).spawn(body).map_err(SpawnError::Thread)?;
-    outcome.recv().unwrap_or_else(|_| Err(SpawnError::Thread(io::Error::other("ended at its start"))))?;
+    outcome.recv().unwrap_or_else(|_| Err(SpawnError::Thread(io::Error::other("exited during start-up"))))?;
     // The thread waits for this.
     drop(give_job.send(Box::new(job)));
     Ok(thread)
 }
 
-/// Sends the outcome of this thread's start. Returns false if the start is over.
+/// Reports this thread's start-up result. Returns false if start-up is already over.
 fn report_start(outcome: Result<(), SpawnError>) -> bool {
     let report = STARTING.try_with(Cell::take).ok().flatten();
     report.is_some_and(|report| report.send(outcome).is_ok())
@@ -94,7 +96,7 @@ fn run_in_glommio<T>(run: impl FnOnce() -> T) -> Result<T, SpawnError> {
         GlommioError::IoError(error) => SpawnError::Executor(error),
         error => SpawnError::Executor(io::Error::other(error.to_string())),
     })?;
-    // Like our rings, glommio's memory is no part of `used_memory`. Most of it is never touched.
+    // Like the rings, glommio's memory does not count towards `used_memory`. Most of it is never touched.
     let glommio_bytes = memory::thread_bytes() - before;
     memory::adjust(-glommio_bytes);
     let result = executor.run(async move { run() });
@@ -115,9 +117,10 @@ fn try_one_more_thread() -> io::Result<()> {
     Ok(())
 }
 
-/// Turns a panic of a thread that is still starting into its reported error. Other panics go to the previous hook.
+/// Installs a hook that reports a panic in a starting thread as its start-up error. Other panics go to the previous
+/// hook.
 ///
-/// The parked thread holds the lock of the hook for reading, so no hook may be set after this one.
+/// The parked thread holds the hook's read lock, so no hook may be set after this one.
 fn park_on_panic_at_start() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

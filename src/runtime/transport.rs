@@ -1,15 +1,16 @@
 //! An optional layer, such as TLS, between a connection's plaintext and the bytes on the wire.
 //!
-//! It is transparent to the service: [`Io`](super::Io) decodes received bytes before it reports them and encodes output before it sends it. Counters count
-//! plaintext. A connection keeps its transport when it moves to another executor.
+//! It is transparent to the service: [`Io`](super::Io) decodes received bytes before reporting them, and encodes output
+//! before sending it. Counters count plaintext. A connection keeps its transport when it moves to another executor.
 //!
-//! Buffers per connection, beside the transport's own for an incomplete record
+//! Buffers per connection, in addition to the transport's own buffer for an incomplete record:
 //! - input: one receive, at most [`WIRE_BYTES`](super::limits::WIRE_BYTES), until the service takes it
 //! - output: [`SEALED_BYTES`](super::limits::SEALED_BYTES), until the connection is idle
-//! - the transport's control messages: [`ANSWER_BYTES`]; a peer that causes more without reading them is disconnected
+//! - control messages: [`ANSWER_BYTES`]. A peer that triggers more without reading them is disconnected.
 //!
-//! Handshakes that end in [`Event::Connected`](super::Event::Connected) take turns: their input is processed behind the other events of a tick, for
-//! [`HANDSHAKE_TIME_A_TICK`](super::limits::HANDSHAKE_TIME_A_TICK), and nothing more is received from a peer that waits for its turn.
+//! Handshakes that end in [`Event::Connected`](super::Event::Connected) take turns. Their input is processed after the
+//! other events of a tick, for up to [`HANDSHAKE_TIME_A_TICK`](super::limits::HANDSHAKE_TIME_A_TICK). Nothing more
+//! is received from a peer that is waiting for its turn.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -17,54 +18,56 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use super::descriptor;
 use super::limits::ANSWER_BYTES;
 
-/// How far a transport has come.
+/// The state of a transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// Nothing can be sent yet.
     Handshake,
     Open,
-    /// The handshake is over, and the peer will say no more; it may still listen.
+    /// The peer has closed its sending side after the handshake. It may still read.
     Ended,
 }
 
 pub trait Transport: Send {
-    /// Takes all of `wire`, which is empty when a connection that this node has made begins. Adds what that says to `plain`, and what the transport itself
-    /// has to say to `answer`: also with an error, which ends the connection.
+    /// Consumes all of `wire`, which is empty for the first call on an outgoing connection. Appends the decoded bytes
+    /// to `plain` and the transport's control messages to `answer`. It may append to both even when it returns an
+    /// error, which ends the connection.
     ///
-    /// After the handshake, what is in `answer` may have to wait for the next bytes in either direction, if the peer does not read. Behind
-    /// [`Progress::Ended`] it is not called any more; what the same `wire` has behind that is to be ignored.
+    /// After the handshake, if the peer does not read, `answer` may be delayed until the next bytes flow in either
+    /// direction. This method is not called again after it returns [`Progress::Ended`], and must ignore the rest of
+    /// that `wire`.
     fn receive(&mut self, wire: &[u8], plain: &mut Vec<u8>, answer: &mut Vec<u8>) -> io::Result<Progress>;
 
-    /// Adds to `wire` what says `plain`, pieces that belong together. Not during a handshake.
+    /// Encodes the concatenation of `plain` and appends it to `wire`. Not called during the handshake.
     fn send(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>);
 
-    /// Adds the last words to `wire`.
+    /// Appends the close notification to `wire`.
     fn end(&mut self, wire: &mut Vec<u8>);
 
-    /// The certificate that the peer has authenticated with, in DER. Only after the handshake.
+    /// Returns the certificate that the peer authenticated with, in DER. Valid only after the handshake.
     fn peer_certificate(&self) -> Option<&[u8]> {
         None
     }
 }
 
-/// A transport at work on a socket.
+/// A transport together with its buffers and state for one socket.
 pub struct Layer {
     transport: Box<dyn Transport>,
-    /// The handshake is over.
+    /// Whether the handshake has completed.
     pub is_open: bool,
-    /// It has said why, and the connection is shut down.
+    /// Whether the transport has reported an error and the connection is shut down.
     pub has_failed: bool,
-    /// The peer has said that no more comes. What comes all the same is dropped.
+    /// Whether the peer has signalled the end of its data. Any further input is dropped.
     has_ended: bool,
-    /// The service waits for the end of the handshake as a part of connecting.
+    /// Whether the service awaits the end of the handshake as part of connecting.
     pub connecting: bool,
-    /// Received bytes of that handshake that wait for their turn.
+    /// Received handshake bytes that are waiting for their turn.
     pub handshake_input: Vec<u8>,
-    /// Plain bytes that the service has not taken.
+    /// Plaintext that the service has not taken yet.
     pub held: Vec<u8>,
-    /// Where it takes the next ones, and how many at most.
+    /// The service's buffer for the next plaintext, and the maximum number of bytes to add.
     pub into: Option<(Vec<u8>, usize)>,
-    /// What the transport has to say and the kernel had no room for.
+    /// Control messages that the kernel has not accepted yet.
     answer: Vec<u8>,
 }
 
@@ -83,7 +86,7 @@ impl Layer {
         }
     }
 
-    /// Takes bytes of the wire, and adds what they say to `plain`. `is_sending`: what the transport answers has to wait.
+    /// Decodes `wire` and appends the plaintext to `plain`. If `is_sending` is set, control messages are held back.
     pub fn receive(&mut self, fd: RawFd, wire: &[u8], plain: &mut Vec<u8>, is_sending: bool) -> io::Result<()> {
         if self.has_failed || self.has_ended {
             return Ok(());
@@ -92,10 +95,10 @@ impl Layer {
         if !is_sending {
             self.speak(fd);
         }
-        // The rest of a handshake would wait for the peer, who waits for it.
+        // Unsent handshake bytes would deadlock, with each side waiting for the other.
         let room = if self.is_open { ANSWER_BYTES } else { 0 };
         if progress.is_ok() && self.answer.len() > room {
-            progress = Err(io::Error::other("the peer does not read what it has asked for"));
+            progress = Err(io::Error::other("the peer does not read the control messages that it requested"));
         }
         match progress {
             Ok(Progress::Handshake) => {}
@@ -103,19 +106,19 @@ impl Layer {
             Ok(Progress::Ended) => {
                 self.is_open = true;
                 self.has_ended = true;
-                // The kernel tells of it behind everything that was received.
+                // The kernel then reports EOF after all data received so far.
                 descriptor::end_receiving(fd);
             }
             Err(_) => {
                 self.has_failed = true;
-                // Nothing more is to be said, whenever the service closes it.
+                // Shut down immediately, however long the service takes to close the socket.
                 descriptor::hang_up(fd);
             }
         }
         progress.map(drop)
     }
 
-    /// Whether the transport has something to say that waits for the end of a send, or for room.
+    /// Returns whether control messages are waiting for a send to complete or for buffer space.
     pub fn has_answer(&self) -> bool {
         !self.answer.is_empty()
     }
@@ -124,7 +127,7 @@ impl Layer {
         self.transport.peer_certificate().filter(|_| self.is_open)
     }
 
-    /// Sends what the transport has to say by itself, as far as there is room. Only while nothing else is being sent.
+    /// Sends as many pending control bytes as fit. No send may be in flight.
     pub fn speak(&mut self, fd: RawFd) {
         if !self.answer.is_empty() {
             let sent = descriptor::send_now(fd, &self.answer);
@@ -132,13 +135,13 @@ impl Layer {
         }
     }
 
-    /// Adds to `wire` what says `plain`, behind what the transport had to say.
+    /// Appends the pending control messages and then the encoding of `plain` to `wire`.
     pub fn seal(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>) {
         wire.append(&mut self.answer);
         self.transport.send(plain, wire);
     }
 
-    /// The last words. Only while nothing is being sent.
+    /// Sends the close notification. No send may be in flight.
     pub fn end(&mut self, fd: RawFd) {
         if self.is_open && !self.has_failed {
             self.transport.end(&mut self.answer);
@@ -146,7 +149,8 @@ impl Layer {
         }
     }
 
-    /// Gives the service what it has asked for, as far as it is in `plain`.
+    /// Moves bytes from `plain` into the service's pending receive buffer and returns that buffer. Returns `None` if
+    /// there is no such buffer or no data.
     pub fn fill(&mut self, plain: &mut Vec<u8>) -> Option<Vec<u8>> {
         let (mut buffer, max) = self.into.take_if(|_| !plain.is_empty())?;
         let taken = plain.len().min(max).min(buffer.capacity() - buffer.len());
@@ -156,13 +160,14 @@ impl Layer {
     }
 }
 
-/// A connection that no executor has at present: [`Io::detach`](super::Io::detach) gives it, [`Io::attach`](super::Io::attach) takes it.
+/// A connection that belongs to no executor, between [`Io::detach`](super::Io::detach) and
+/// [`Io::attach`](super::Io::attach).
 pub struct Detached {
     pub(super) fd: OwnedFd,
     pub(super) layer: Option<Box<Layer>>,
 }
 
-/// A connected descriptor, as it comes from the kernel.
+/// Wraps a connected descriptor that has no transport.
 impl<T: Into<OwnedFd>> From<T> for Detached {
     fn from(fd: T) -> Detached {
         Detached { fd: fd.into(), layer: None }

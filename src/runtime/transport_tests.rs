@@ -1,4 +1,5 @@
-//! Sockets with a transport, on both drivers. The test transport imitates TLS: a handshake, records of any length, control messages.
+//! Sockets with a transport, on both drivers. The test transport imitates TLS: a handshake, records of any length,
+//! control messages.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::mem;
@@ -24,7 +25,8 @@ const ALERT: u8 = 5;
 
 const RECORD_BYTES: usize = 16 * 1024;
 
-/// Each record is a kind, a length and bytes, scrambled with its number: one that is lost, or comes out of turn, is rubbish.
+/// A test transport. Each record has a kind, a length and bytes, scrambled with its sequence number so that a lost or
+/// reordered record is invalid.
 #[derive(Default)]
 struct Scrambled {
     unread: Vec<u8>,
@@ -103,7 +105,7 @@ impl<S: Read + Write> Peer<S> {
         Peer { stream, transport: Scrambled::default(), heard: Vec::new() }
     }
 
-    /// Its greeting, with which it takes the other one for said.
+    /// Returns the peer's greeting, and treats the other side's greeting as received.
     fn greeting(&mut self) -> Vec<u8> {
         let mut wire = Vec::new();
         self.transport.receive(b"", &mut Vec::new(), &mut wire).expect("a beginning");
@@ -114,10 +116,10 @@ impl<S: Read + Write> Peer<S> {
     fn say(&mut self, kind: u8, bytes: &[u8]) {
         let mut wire = Vec::new();
         self.transport.record(kind, bytes, &mut wire);
-        self.stream.write_all(&wire).expect("somebody who listens");
+        self.stream.write_all(&wire).expect("an open connection");
     }
 
-    /// Whether there was anything more to hear.
+    /// Receives once, and returns whether any bytes arrived.
     fn hear(&mut self) -> io::Result<bool> {
         let mut wire = [0; 10_000];
         let received = self.stream.read(&mut wire)?;
@@ -141,7 +143,7 @@ fn connected(lone: &mut Lone) -> (SocketId, Peer<UnixStream>) {
     (socket, peer)
 }
 
-/// Adds what has come; whether that was all.
+/// Appends the received bytes, and returns whether the input has ended.
 fn take(event: Event<'_>, heard: &mut Vec<u8>) -> bool {
     match event {
         Event::Received { data, .. } => {
@@ -185,7 +187,7 @@ fn records_come_through_however_they_are_cut() {
                 lone.tick(|_, event| assert!(!take(event, &mut heard)));
             }
             assert_eq!(heard, b"onetwothree");
-            // The peer leaves without having read everything, which is not to be told in the next turn.
+            // The peer closes with unread data. Close the socket so that the next iteration does not see that error.
             lone.io.close(socket);
         }
     }
@@ -198,14 +200,14 @@ fn what_is_sent_is_counted_as_it_was_given() {
     let whole = out().to_vec();
     for mut lone in Lone::with_each_driver() {
         let (socket, mut peer) = connected(&mut lone);
-        // It has to wait for the handshake, and answers to the peer have to wait for it.
+        // The send must wait for the handshake, and control replies to the peer must wait for the send.
         lone.io.send_quietly(socket, out());
         let len = whole.len();
         let peer = thread::spawn(move || {
             let greeting = peer.greeting();
             peer.stream.write_all(&greeting).expect("room");
             let mut questions = 0;
-            // What the transport says by itself comes between what the service sends.
+            // The transport's control messages are interleaved with the service's output.
             while peer.heard.len() < len || peer.transport.answers < questions {
                 assert!(peer.hear().expect("records"));
                 if peer.heard.len() < len {
@@ -253,7 +255,7 @@ fn a_connection_moves_with_what_its_transport_has() {
         let (mut heard, mut has_ended, mut turn) = (Vec::new(), false, 0);
         while !has_ended {
             let lone = &mut lones[turn % 2];
-            // Whatever comes, and then some bytes straight into their place.
+            // Receive continuously, and then some bytes directly into a buffer.
             lone.io.start_receiving(socket);
             let before = heard.len();
             while heard.len() == before && !has_ended {
@@ -290,14 +292,14 @@ fn rubbish_ends_a_connection_once_and_the_peer_learns_why() {
         let mut wire = peer.greeting();
         peer.transport.record(99, b"what?", &mut wire);
         peer.transport.record(DATA, b"never mind", &mut wire);
-        // More than one receive brings.
+        // More than one receive can deliver.
         wire.resize(100_000, 0);
         peer.stream.write_all(&wire).expect("room");
         let mut errors = Vec::new();
         while lone.io.is_receiving(socket) {
             lone.tick(|_, event| match event {
                 Event::Ended { error, .. } => errors.push(error.expect("a reason").to_string()),
-                _ => panic!("there is nothing to tell"),
+                _ => panic!("unexpected event"),
             });
         }
         assert_eq!(errors, ["rubbish"]);
@@ -318,7 +320,7 @@ fn a_peer_that_leaves_in_the_handshake_leaves_nothing_behind() {
         while outcome.is_none() {
             lone.tick(|_, event| match event {
                 Event::Ended { error, .. } => outcome = Some(error),
-                _ => panic!("there is nothing to tell"),
+                _ => panic!("unexpected event"),
             });
         }
         assert_eq!(outcome.flatten().expect("no handshake").kind(), io::ErrorKind::UnexpectedEof);
@@ -342,7 +344,7 @@ fn the_end_comes_behind_what_a_transport_had() {
         while lone.io.is_receiving(socket) {
             lone.tick(|_, event| assert!(!take(event, &mut heard)));
         }
-        // In one tick another connection has something, at which the service goes on with this one, and this one ends.
+        // In a single tick, input on another connection makes the service resume this one, and this one ends.
         let (own, mut other) = UnixStream::pair().expect("a pair");
         let second = lone.io.attach(own.into());
         lone.io.start_receiving(second);
@@ -383,7 +385,7 @@ fn a_peer_that_asks_and_does_not_read_loses_its_connection() {
     }
 }
 
-/// What becomes of a connection that is made to a peer which does this.
+/// Connects to a peer that runs `serve`, and returns the socket and the connect error.
 fn connect(lone: &mut Lone, serve: impl FnOnce(Peer<TcpStream>) + Send + 'static) -> (SocketId, Option<io::Error>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");

@@ -19,7 +19,8 @@ pub struct Worker<J, D> {
 }
 
 impl<J: Send + 'static, D: Send + 'static> Worker<J, D> {
-    /// Starts a thread that does each job with `work`, and raises `signal` when there is an answer. `before`: the one that it takes over from.
+    /// Starts a thread that runs `work` on each job and raises `signal` for each result. It first waits for `before`,
+    /// the thread that it replaces.
     pub fn start(
         name: &str,
         before: Option<JoinHandle<()>>,
@@ -29,10 +30,10 @@ impl<J: Send + 'static, D: Send + 'static> Worker<J, D> {
         let (jobs, receiver) = mpsc::channel();
         let (sender, done) = mpsc::channel();
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
-            // If it has panicked that is on record, and it is gone.
+            // If the previous thread panicked, the panic has been logged and the thread is gone.
             let _ = before.map(JoinHandle::join);
             for job in receiver {
-                // The job counts, also where nobody wants to know of it any more.
+                // The job still runs if its result is no longer wanted.
                 if sender.send(work(job)).is_ok() {
                     signal.raise();
                 }
@@ -41,17 +42,17 @@ impl<J: Send + 'static, D: Send + 'static> Worker<J, D> {
         Ok(Worker { jobs, done, thread })
     }
 
-    /// Lets it end; for the one that takes over.
+    /// Lets the thread finish its queued jobs, and returns its handle for the replacing worker.
     pub fn end(self) -> JoinHandle<()> {
         self.thread
     }
 
-    /// Gives the thread a job. False if it has ended, which only a panic does.
+    /// Queues a job. Returns false if the thread has ended, which happens only after a panic.
     pub fn give(&self, job: J) -> bool {
         self.jobs.send(job).is_ok()
     }
 
-    /// What is done since the last call.
+    /// Returns the results completed since the last call.
     pub fn done(&self) -> Vec<D> {
         self.done.try_iter().collect()
     }

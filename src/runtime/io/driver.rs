@@ -9,15 +9,15 @@ use crate::runtime::receive_buffers::ReceiveBuffers;
 use crate::runtime::ring::Wait;
 use crate::runtime::socket::Socket;
 
-/// What a driver does. It is asked only for what the socket may do in its present state.
+/// The operations of an I/O driver. [`Io`](super::Io) calls them only when the socket's state allows it.
 pub trait Driver {
-    /// Accepts connections at the listener in this place from now on.
+    /// Starts accepting connections on the listener at index `place`.
     fn listen(&mut self, open: &mut Open, place: usize);
 
-    /// Closes the listener in this place, which is free when the kernel has let go of it.
+    /// Closes the listener at index `place`. The index is freed once the kernel has released the listener.
     fn stop_listening(&mut self, open: &mut Open, place: usize);
 
-    /// Tells [`Event::Readable`] each time that something comes.
+    /// Reports [`Event::Readable`] each time `fd` becomes readable.
     fn watch(&mut self, token: u32, fd: RawFd);
 
     fn attach(&mut self, id: SocketId, socket: &mut Socket);
@@ -28,52 +28,52 @@ pub trait Driver {
     /// Connects to `socket.connecting`.
     fn connect(&mut self, id: SocketId, socket: &mut Socket);
 
-    /// Receives whatever comes.
+    /// Starts receiving continuously.
     fn receive(&mut self, id: SocketId, socket: &mut Socket);
 
-    /// Ends that, at once or with [`Event::Stopped`].
+    /// Stops receiving, either immediately or with [`Event::Stopped`].
     fn stop_receiving(&mut self, id: SocketId, socket: &mut Socket);
 
-    /// Receives once, to where `socket.receiving` says.
+    /// Receives once into the buffer in `socket.receiving`.
     fn receive_into(&mut self, id: SocketId, socket: &mut Socket);
 
-    /// Sends what `socket.sending` has.
+    /// Sends the data in `socket.sending`.
     fn send(&mut self, id: SocketId, socket: &mut Socket);
 
-    /// Closes the socket, which is free when the kernel has let go of it. What was given to it before is sent as far as there is room.
+    /// Closes the socket. Its entry is freed once the kernel has released it. Queued output is sent as far as it fits.
     fn close(&mut self, open: &mut Open, id: SocketId);
 
-    /// Wakes an executor that sleeps; in that ring, if it has one, else by its event descriptor.
+    /// Wakes a sleeping executor through its ring if it has one, and otherwise through its eventfd.
     fn wake(&mut self, event_fd: RawFd, ring: Option<RawFd>);
 
-    /// Hands over what cannot wait for [`Driver::enter`], as that may sleep.
+    /// Submits the operations that cannot wait for [`Driver::enter`], which may sleep.
     fn hand_over(&mut self, open: &mut Open);
 
-    /// Whether there is something to be taken without a sleep. The end of a quiet send can wait.
+    /// Returns whether events are ready without sleeping. Completions of quiet sends do not count.
     fn has_events(&mut self) -> bool;
 
-    /// Enters the kernel, and sleeps there as told. Then [`Driver::next`] gives what belongs to this tick.
+    /// Enters the kernel and sleeps according to `wait`. [`Driver::next`] then returns the completions of this tick.
     fn enter(&mut self, open: &mut Open, wait: Wait) -> io::Result<()>;
 
     fn next(&mut self, open: &mut Open, buffers: &mut Buffers) -> Option<Completed>;
 
-    /// Everything of this tick was taken, and buffers have been given back.
+    /// Called after all completions of this tick were handled and their buffers returned.
     fn end_events(&mut self, open: &mut Open, buffers: &mut Buffers);
 
-    /// How often the kernel was entered.
+    /// Returns how many times the kernel was entered.
     fn enters(&self) -> u64;
 }
 
-/// Received bytes lie here until the service has seen them.
+/// The buffers that hold received bytes until the service has processed them.
 pub enum Buffers {
-    /// The kernel's own choice among those that it was given.
+    /// Provided buffers, from which io_uring picks one per receive.
     Provided(ReceiveBuffers),
-    /// One after the other in the same place.
+    /// A single buffer that every receive reuses.
     One(Box<[u8]>),
 }
 
 impl Buffers {
-    /// The first `len` bytes of a buffer that was just named.
+    /// Returns the first `len` bytes of the buffer named by a completion.
     pub fn get(&self, buffer: u16, len: usize) -> &[u8] {
         match self {
             Buffers::Provided(buffers) => buffers.get(buffer, len),
@@ -88,7 +88,7 @@ impl Buffers {
         }
     }
 
-    /// All that were given back can be used again.
+    /// Makes all returned buffers available for receiving again.
     pub fn publish(&mut self) {
         match self {
             Buffers::Provided(buffers) => buffers.publish(),
@@ -97,10 +97,10 @@ impl Buffers {
     }
 }
 
-/// Something that has happened, with received bytes still named by their buffer. A buffer goes back when the service has been told.
+/// A completion that refers to received bytes by buffer ID. The buffer is returned after the event is delivered.
 pub enum Completed {
     Nothing,
-    /// Of a socket that is gone.
+    /// A completion for a socket that has been closed.
     Unclaimed {
         buffer: Option<u16>,
     },
@@ -108,14 +108,15 @@ pub enum Completed {
         event: Event<'static>,
         buffer: Option<u16>,
     },
-    /// To be told as [`Event::Received`], and [`Event::Stopped`] behind it if that is so.
+    /// Delivered as [`Event::Received`], followed by [`Event::Stopped`] if `stopped` is set.
     Received {
         socket: SocketId,
         buffer: u16,
         len: usize,
         stopped: bool,
     },
-    /// The same from a transport. The memory goes back with [`Io::give_back`](super::Io).
+    /// Plaintext decoded by a transport, delivered like `Received`. The vector is returned with
+    /// [`Io::recycle_plaintext`](super::Io).
     Opened {
         socket: SocketId,
         plain: Vec<u8>,

@@ -1,15 +1,17 @@
-//! The epoll driver, for when io_uring is unavailable: Linux 4.18 or later, and compatible sandboxes.
+//! The epoll driver, used when io_uring is unavailable. It needs Linux 4.18 or later, or a compatible sandbox.
 //!
-//! A tick makes at most one `epoll_wait`, one `recv` per readable socket and one `send` per socket with output. Sockets are edge-triggered, and
-//! [`Readiness`](crate::runtime::socket::Readiness) stores their state: pausing and resuming input needs no system call, and the kernel does not poll a
-//! socket again that was just read. Listeners are level-triggered: connections not accepted in this tick are reported again.
+//! A tick makes at most one `epoll_wait`, one `recv` per readable socket and one `send` per socket with output. Sockets
+//! are edge-triggered, and [`Readiness`](crate::runtime::socket::Readiness) stores their state. Pausing and resuming
+//! input therefore needs no system call, and the kernel does not poll a socket that was just read. Listeners are
+//! level-triggered, so connections not accepted in this tick are reported again.
 //!
 //! Invariants
-//! - a socket that may have input is marked readable, and is queued in `due` unless its input is paused
-//! - the executor does not sleep while `due` has entries
-//! - a socket is read once a tick, so that none starves the others
+//! - A socket that may have input is marked readable, and is queued in `due` unless its input is paused.
+//! - The executor does not sleep while `due` has entries.
+//! - A socket is read once per tick, so that it cannot starve the others.
 //!
-//! Kernel events are handled in the tick that gets them. Completed sends are reported in the next tick, which follows at once without `epoll_wait`.
+//! Kernel events are handled in the tick that receives them. Completed sends are reported in the next tick, which
+//! follows immediately without `epoll_wait`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,7 +29,8 @@ use crate::runtime::ring::Wait;
 use crate::runtime::socket::{Outgoing, Receiving, Socket};
 use crate::runtime::{descriptor, signal};
 
-/// Whom an event is for, in the top byte of its data; below are a generation and an index, or a token.
+/// The source of an event, stored in the top byte of its data. The lower bytes hold a generation and an index, or a
+/// token.
 #[repr(u8)]
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
@@ -49,11 +52,11 @@ fn token_data(source: Source, token: u32) -> u64 {
 const READABLE: u32 = libc::EPOLLIN as u32;
 const WRITABLE: u32 = libc::EPOLLOUT as u32;
 const BY_EDGE: u32 = libc::EPOLLET as u32;
-/// What every socket is watched for. Errors come unasked.
+/// The events that every socket is watched for. epoll always reports errors.
 const RECEIVING: u32 = READABLE | libc::EPOLLRDHUP as u32 | libc::EPOLLPRI as u32 | BY_EDGE;
 const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
-/// What the next tick begins with.
+/// Work queued for the start of the next tick.
 enum Due {
     /// The socket may have something to receive.
     Read(SocketId),
@@ -63,24 +66,24 @@ enum Due {
 pub struct Epoll {
     epoll: OwnedFd,
     events: Vec<libc::epoll_event>,
-    /// So many of them have been taken.
+    /// The number of `events` already handled.
     taken: usize,
-    /// The listener that has connections, and how many more it may give in this tick.
+    /// The listener with pending connections, and how many more may be accepted from it in this tick.
     accepting: Option<(usize, usize)>,
     due: VecDeque<Due>,
-    /// So many of those belong to this tick.
+    /// The number of `due` entries that belong to the current tick.
     due_now: usize,
-    /// So many of the others are ends of sends that nobody waits for.
+    /// The number of later `due` entries that are completions of quiet sends.
     quiet: usize,
     /// Sockets with something to send.
     to_send: Vec<SocketId>,
-    /// Listeners that rest after an accept that failed.
+    /// Listeners paused after a failed accept, with the time at which each resumes.
     resting: Vec<(Instant, usize)>,
-    /// The kernel takes times to sleep in nanoseconds (`epoll_pwait2`, Linux 5.11).
+    /// Whether the kernel accepts timeouts in nanoseconds (`epoll_pwait2`, Linux 5.11).
     exact: bool,
-    /// A failure that the executor cannot outlive.
+    /// An error that is fatal to the executor.
     broken: Option<io::Error>,
-    /// The last tick did without the kernel; the next one must not.
+    /// Whether the last tick skipped `epoll_wait`. If so, the next tick must call it.
     skipped: bool,
     waits: u64,
 }
@@ -109,7 +112,7 @@ impl Epoll {
             skipped: false,
             waits: 0,
         };
-        // By edge, each write to it is an event, and nobody has to read it.
+        // When edge-triggered, each write to the eventfd is an event, so it never has to be read.
         epoll.control(libc::EPOLL_CTL_ADD, event_fd, READABLE | BY_EDGE, token_data(Source::Wakeup, 0))?;
         Ok(epoll)
     }
@@ -129,7 +132,7 @@ impl Epoll {
 
     // Receiving
 
-    /// Gives a socket that receives, and may have something, its turn in the next tick.
+    /// Queues a read for the next tick if the socket may have input.
     fn read_later(&mut self, id: SocketId, socket: &mut Socket) {
         if socket.ready.readable && !socket.ready.queued {
             socket.ready.queued = true;
@@ -137,7 +140,7 @@ impl Epoll {
         }
     }
 
-    /// Receives once, if the socket is to receive.
+    /// Receives once, unless the socket's input is paused.
     fn read(&mut self, id: SocketId, socket: &mut Socket, buffer: &mut [u8]) -> Completed {
         let (place, len, into) = match socket.receiving {
             Receiving::Armed => (buffer.as_mut_ptr(), buffer.len(), false),
@@ -145,23 +148,23 @@ impl Epoll {
                 let room = socket.room();
                 (room.as_mut_ptr().cast(), room.len(), true)
             }
-            // It stays marked as readable.
+            // The socket stays marked as readable.
             Receiving::Idle | Receiving::Starved | Receiving::Stopping => return Completed::Nothing,
         };
-        // SAFETY: so many bytes may be written there, to memory that lives and that nobody else refers to during the call.
+        // SAFETY: `len` bytes at `place` are live and writable, and are not otherwise referenced during the call.
         let received = match unsafe { libc::recv(socket.fd, place.cast(), len, libc::MSG_DONTWAIT) } {
             -1 => Err(io::Error::last_os_error()),
             received => Ok(received as usize),
         };
         match received {
             Ok(received) if received > 0 => {
-                // What does not fill its buffer has emptied the socket, and what comes after it is another event.
+                // A short read has drained the socket. Later data triggers a new event.
                 socket.ready.readable = received == len || socket.ready.more;
                 if !into {
                     self.read_later(id, socket);
                     return Completed::Received { socket: id, buffer: 0, len: received, stopped: false };
                 }
-                // SAFETY: the kernel has written so many bytes there.
+                // SAFETY: the kernel has written `received` bytes to the spare capacity.
                 match unsafe { socket.received_into(received) } {
                     Some(buffer) => Event::ReceivedInto { socket: id, buffer }.into(),
                     None => Completed::Nothing,
@@ -175,7 +178,7 @@ impl Epoll {
                 self.read_later(id, socket);
                 Completed::Nothing
             }
-            // It stays readable: who receives again is told again.
+            // The socket stays readable, so a later receive reports the end again.
             ended => {
                 socket.receiving = Receiving::Idle;
                 Event::Ended { socket: id, error: ended.err() }.into()
@@ -185,7 +188,7 @@ impl Epoll {
 
     // Sending
 
-    /// Sends once, and says in the next tick what came of it.
+    /// Sends once, and queues the result for the next tick.
     fn write(&mut self, id: SocketId, socket: &mut Socket) {
         const FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
         let fd = socket.fd;
@@ -217,7 +220,7 @@ impl Epoll {
                 return;
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                // The kernel looks at once, so room that came meanwhile is an event as well.
+                // The kernel checks readiness immediately, so space freed in the meantime still triggers an event.
                 match self.control(libc::EPOLL_CTL_MOD, fd, RECEIVING | WRITABLE, data(Source::Socket, id)) {
                     Ok(()) => {
                         socket.ready.blocked = true;
@@ -232,21 +235,22 @@ impl Epoll {
         self.tell(Event::SendFailed { socket: id, error: failed });
     }
 
-    /// There is room for a send that waits for it, or the connection is broken, as it will see.
+    /// Resumes a blocked send. Either the socket has space, or the send will find that the connection is broken.
     fn write_on(&mut self, id: SocketId, socket: &mut Socket) {
         socket.ready.blocked = false;
         self.to_send.push(id);
         self.watch_only_input(id, socket);
     }
 
-    /// A socket of this host says that it is writable each time that its peer reads: who does not wait for that is not to be told.
+    /// Stops watching for writability. A local socket reports it each time its peer reads, which would cause needless
+    /// wake-ups.
     fn watch_only_input(&mut self, id: SocketId, socket: &Socket) {
         if let Err(error) = self.control(libc::EPOLL_CTL_MOD, socket.fd, RECEIVING, data(Source::Socket, id)) {
             self.tell(Event::Ended { socket: id, error: Some(error) });
         }
     }
 
-    // What the kernel says
+    // Kernel events
 
     fn on_socket(&mut self, open: &mut Open, id: SocketId, events: u32, buffer: &mut [u8]) -> Completed {
         let Some(socket) = open.socket(id) else { return Completed::Nothing };
@@ -261,7 +265,7 @@ impl Epoll {
         }
         socket.ready.readable = true;
         socket.ready.more |= events & !(READABLE | WRITABLE) != 0;
-        // It may have its turn in the next tick already.
+        // A read may already be queued for the next tick.
         if socket.ready.queued { Completed::Nothing } else { self.read(id, socket, buffer) }
     }
 
@@ -276,11 +280,11 @@ impl Epoll {
 
     fn accept(&mut self, open: &mut Open, place: usize) -> Completed {
         let Some((listener, Some(fd))) = open.listeners.get(place).map(|of| (of.token, of.fd.as_ref())) else {
-            // It was closed in this tick.
+            // The listener was closed in this tick.
             self.accepting = None;
             return Completed::Nothing;
         };
-        // SAFETY: no address is asked for; the descriptor is checked and then owned.
+        // SAFETY: no address is requested. The descriptor is checked and then owned.
         let accepted = unsafe {
             match libc::accept4(fd.as_raw_fd(), ptr::null_mut(), ptr::null_mut(), libc::SOCK_CLOEXEC) {
                 -1 => Err(io::Error::last_os_error()),
@@ -295,7 +299,7 @@ impl Epoll {
                 }
                 Completed::Nothing
             }
-            // Out of descriptors or memory: accepting at once again would only spin.
+            // Out of descriptors or memory: retrying immediately would only spin.
             Err(error) => {
                 self.accepting = None;
                 if let Err(error) = self.control(libc::EPOLL_CTL_DEL, fd.as_raw_fd(), 0, 0) {
@@ -311,7 +315,7 @@ impl Epoll {
         self.resting.push((Instant::now() + Duration::from_millis(ACCEPT_PAUSE_MS), place));
     }
 
-    /// Lets listeners go on that have rested.
+    /// Resumes the listeners whose pause has ended.
     fn end_rests(&mut self, open: &mut Open) {
         let now = Instant::now();
         for (_, place) in self.resting.extract_if(.., |(until, _)| *until <= now).collect::<Vec<_>>() {
@@ -321,7 +325,7 @@ impl Epoll {
 
     // Sleeping
 
-    /// Waits for events and takes what there is.
+    /// Waits for events and stores them in `self.events`.
     fn wait(&mut self, limit: Option<Duration>) -> io::Result<()> {
         self.waits += 1;
         self.taken = 0;
@@ -330,31 +334,32 @@ impl Epoll {
         let exactly = limit.filter(|limit| self.exact && !limit.is_zero());
         let got = match exactly {
             Some(limit) => {
-                // Longer than anybody waits, and within what every kernel takes.
+                // Longer than any real wait, and accepted by every kernel.
                 let seconds = limit.as_secs().min(i32::MAX as u64);
                 let time = libc::timespec { tv_sec: seconds as _, tv_nsec: limit.subsec_nanos() as _ };
                 let no_mask = ptr::null::<libc::sigset_t>();
-                // SAFETY: there is room for so many events, which the kernel writes; the time lives over the call.
+                // SAFETY: `events` has capacity for the `room` events that the kernel may write, and `time` outlives
+                // the call.
                 unsafe {
                     libc::syscall(libc::SYS_epoll_pwait2, epoll, events, room, &raw const time, no_mask, 0usize) as i32
                 }
             }
             None => {
-                // Rounded up: who wakes too early would only come back.
+                // Round up, because waking too early would only cause another wait.
                 let ms = limit.map_or(-1, |limit| limit.as_nanos().div_ceil(1_000_000).min(i32::MAX as u128) as i32);
-                // SAFETY: there is room for so many events, which the kernel writes.
+                // SAFETY: `events` has capacity for the `room` events that the kernel may write.
                 unsafe { libc::epoll_wait(epoll, events, room, ms) }
             }
         };
         if got >= 0 {
-            // SAFETY: the kernel has written so many.
+            // SAFETY: the kernel has written `got` events.
             unsafe { self.events.set_len(got as usize) };
             return Ok(());
         }
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
             Some(libc::EINTR) => Ok(()),
-            // Older kernels do not know it, and some sandboxes forbid what they do not know.
+            // Older kernels lack `epoll_pwait2`, and some sandboxes forbid unknown system calls.
             Some(libc::ENOSYS | libc::EPERM) if exactly.is_some() => {
                 self.exact = false;
                 self.wait(limit)
@@ -379,7 +384,7 @@ impl Driver for Epoll {
 
     fn stop_listening(&mut self, open: &mut Open, place: usize) {
         self.resting.retain(|(_, resting)| *resting != place);
-        // To close the only descriptor ends all that epoll knows of it.
+        // Closing the only descriptor also removes it from epoll.
         open.listeners.remove(place);
     }
 
@@ -397,7 +402,7 @@ impl Driver for Epoll {
     }
 
     fn detach(&mut self, socket: &Socket) {
-        // It fails for one that could not be attached.
+        // Fails if attaching the socket had failed.
         let _ = self.control(libc::EPOLL_CTL_DEL, socket.fd, 0, 0);
     }
 
@@ -406,7 +411,7 @@ impl Driver for Epoll {
         let (fd, connecting) = (socket.as_fd(), SockRef::from(&socket.as_fd()).set_nonblocking(true));
         let begun = connecting.and_then(|()| match SockRef::from(&fd).connect(address) {
             Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
-            // Not before: a socket that is not connecting yet counts as one that was hung up.
+            // Register only after `connect`, because epoll reports an unconnected socket as hung up.
             _ => self.control(libc::EPOLL_CTL_ADD, socket.fd, RECEIVING | WRITABLE, data(Source::Socket, id)),
         });
         if let Err(error) = begun {
@@ -438,7 +443,7 @@ impl Driver for Epoll {
         if let Some(socket) = open.socket(id)
             && !socket.ready.blocked
         {
-            // What was handed over in this tick leaves as far as there is room. Nobody is told.
+            // Send the output queued in this tick as far as it fits. No event is delivered for it.
             self.write(id, socket);
         }
         let socket = open.remove(id);
@@ -457,7 +462,7 @@ impl Driver for Epoll {
                 self.write(id, socket);
             }
         }
-        // Nothing above adds to the list but what has to go on in the next tick.
+        // The loop adds only sends that must continue in the next tick.
         to_send.append(&mut self.to_send);
         self.to_send = to_send;
     }
@@ -505,7 +510,7 @@ impl Driver for Epoll {
                     socket.ready.queued = false;
                     self.read(id, socket, buffer)
                 }),
-                // Its socket may be closed since.
+                // The socket may have been closed since the event was queued.
                 Due::Tell(event) if event.socket().is_some_and(|id| open.socket(id).is_none()) => Completed::Nothing,
                 Due::Tell(event) => event.into(),
             });

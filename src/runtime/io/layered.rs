@@ -5,7 +5,7 @@ use std::mem;
 use std::time::Instant;
 
 use super::driver::{Buffers, Completed, Driver};
-use super::{Event, Io, Kernel, SocketId, Told, ask};
+use super::{AnyDriver, Event, Io, SocketId, Told, ask};
 use crate::runtime::limits::{HANDSHAKE_TIME_A_TICK, WIRE_BYTES};
 use crate::runtime::socket::Receiving;
 use crate::runtime::transport::{Layer, Transport};
@@ -15,8 +15,8 @@ impl<M> Io<M> {
         self.open.socket(id)?.layer.as_deref_mut()
     }
 
-    /// Gives an accepted connection a transport and runs its handshake, which ends in [`Event::Connected`] or [`Event::Ended`]. The time limit is the
-    /// service's to enforce.
+    /// Installs a transport on an accepted connection and runs its handshake, which ends in [`Event::Connected`] or
+    /// [`Event::Ended`]. The service enforces the time limit.
     pub fn accept_handshake(&mut self, id: SocketId, transport: Box<dyn Transport>) {
         self.set_transport(id, transport);
         if let Some(layer) = self.layer(id) {
@@ -48,7 +48,7 @@ impl<M> Io<M> {
         Some(completed)
     }
 
-    /// Receives once for a transport, unless it has something already.
+    /// Receives once through a transport. Uses buffered plaintext first, if there is any.
     pub(super) fn receive_into_layered(&mut self, id: SocketId, buffer: Vec<u8>, max: usize) {
         let Some(layer) = self.layer(id) else { return };
         layer.into = Some((buffer, max));
@@ -66,7 +66,7 @@ impl<M> Io<M> {
         ask!(&mut self.kernel, driver => driver.receive_into(id, socket));
     }
 
-    /// The service has asked again for what a transport had already.
+    /// Delivers a transport's buffered plaintext after the service has resumed receiving.
     pub(super) fn tell_held(&mut self, id: SocketId) -> Completed {
         let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return Completed::Nothing };
         let is_armed = matches!(socket.receiving, Receiving::Armed | Receiving::Starved);
@@ -80,13 +80,13 @@ impl<M> Io<M> {
         filled.map_or(Completed::Nothing, |buffer| Event::ReceivedInto { socket: id, buffer }.into())
     }
 
-    /// Takes back what a service has seen.
+    /// Takes back a plaintext buffer for reuse.
     pub(in crate::runtime) fn give_back(&mut self, mut plain: Vec<u8>) {
         plain.clear();
         self.plain = plain;
     }
 
-    /// What the service is told of something that has happened on the wire.
+    /// Translates a completion on the wire into the completion that the service sees.
     pub(super) fn through_layer(&mut self, completed: Completed, buffers: &mut Buffers) -> Completed {
         let id = match &completed {
             Completed::Received { socket, .. } => Some(*socket),
@@ -96,9 +96,9 @@ impl<M> Io<M> {
         let Some(id) = id.filter(|id| self.layer(*id).is_some()) else { return completed };
         match completed {
             Completed::Received { buffer, len, stopped, .. } => {
-                let opened = self.take_wire(id, buffers.get(buffer, len));
+                let decoded = self.take_wire(id, buffers.get(buffer, len));
                 buffers.give_back(buffer);
-                match opened {
+                match decoded {
                     Ok(plain) => Completed::Opened { socket: id, plain, stopped },
                     Err(error) => self.end_layer(id, Some(error)),
                 }
@@ -135,7 +135,7 @@ impl<M> Io<M> {
         }
     }
 
-    /// Lets a transport take bytes of the wire: what they say, behind what it had.
+    /// Decodes `wire` and returns the plaintext, preceded by any buffered plaintext.
     fn take_wire(&mut self, id: SocketId, wire: &[u8]) -> io::Result<Vec<u8>> {
         let mut plain = mem::take(&mut self.plain);
         let Some(socket) = self.open.socket(id) else { return Ok(plain) };
@@ -145,17 +145,17 @@ impl<M> Io<M> {
         let was_open = layer.is_open;
         layer.receive(fd, wire, &mut plain, was_open && has_send)?;
         if layer.has_answer() {
-            // It waits for the end of the send, which is not to wait for anything else.
+            // The control output waits for the send to complete, so that completion must not be delayed.
             socket.quiet = false;
         }
         if has_send && !was_open && layer.is_open {
-            // It has waited for the handshake.
+            // Start the send that was waiting for the handshake.
             ask!(&mut self.kernel, driver => driver.send(id, socket));
         }
         Ok(plain)
     }
 
-    /// A receive for the transport's handshake, or straight into the service's memory, has brought this.
+    /// Handles bytes received for a handshake or for [`Io::receive_into`].
     fn on_wire(&mut self, id: SocketId, wire: &[u8]) -> Completed {
         let mut plain = match self.take_wire(id, wire) {
             Ok(plain) => plain,
@@ -163,7 +163,7 @@ impl<M> Io<M> {
         };
         let Some(layer) = self.layer(id) else { return Completed::Nothing };
         let max = layer.into.as_ref().map_or(0, |(_, max)| *max);
-        let told = if layer.connecting && layer.is_open {
+        let event = if layer.connecting && layer.is_open {
             layer.connecting = false;
             Some(Event::Connected { socket: id, error: None })
         } else {
@@ -171,7 +171,7 @@ impl<M> Io<M> {
         };
         layer.held.append(&mut plain);
         self.give_back(plain);
-        match told {
+        match event {
             Some(event) => event.into(),
             None => {
                 self.receive_wire(id, max);
@@ -180,24 +180,24 @@ impl<M> Io<M> {
         }
     }
 
-    /// Nothing more comes.
+    /// Handles the end of the input on the wire.
     fn on_wire_end(&mut self, id: SocketId, mut error: Option<io::Error>) -> Completed {
-        // A failure was the end, and was told.
+        // A transport failure has already been reported as the end.
         let Some(layer) = self.layer(id).filter(|layer| !layer.has_failed) else { return Completed::Nothing };
         if !layer.is_open && error.is_none() {
-            // What waits to be sent would wait for ever.
-            error = Some(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer has left in the handshake"));
+            // Report an error, or queued output would wait forever.
+            error = Some(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer disconnected during the handshake"));
         }
         let plain = mem::take(&mut layer.held);
         if plain.is_empty() {
             return self.end_layer(id, error);
         }
-        // The service has just asked for that, and is told of the end behind it.
+        // The service has just asked for this plaintext. Deliver it first and the end afterwards.
         self.told.push_back(Told::Event(Event::Ended { socket: id, error }));
         Completed::Opened { socket: id, plain, stopped: false }
     }
 
-    /// The connection has ended, or its transport has failed.
+    /// Reports that the connection has ended or its transport has failed.
     fn end_layer(&mut self, id: SocketId, error: Option<io::Error>) -> Completed {
         if let Some(layer) = self.layer(id) {
             layer.into = None;

@@ -1,4 +1,4 @@
-//! What an executor has open: its sockets and listeners. Both drivers work on it.
+//! The table of an executor's open sockets and listeners, used by both drivers.
 
 use std::os::fd::{IntoRawFd, OwnedFd, RawFd};
 
@@ -8,15 +8,15 @@ use super::SocketId;
 use crate::runtime::descriptor;
 use crate::runtime::socket::Socket;
 
-/// Generations have so many bits, as they travel through the kernel: see [`tag`].
+/// Generations have 24 bits, so that they fit into a [`tag`].
 const GENERATION_MASK: u32 = 0x00ff_ffff;
 
-/// What the kernel gives back with an event: in the top byte what it is about, below that a socket.
+/// Builds the user data that the kernel returns with an event: a kind in the top byte, and a socket ID below it.
 pub fn tag(what: u8, id: SocketId) -> u64 {
     u64::from(what) << 56 | u64::from(id.generation & GENERATION_MASK) << 32 | u64::from(id.index)
 }
 
-/// The two parts of a [`tag`].
+/// Splits a [`tag`] into its kind and socket ID.
 pub fn untag(tag: u64) -> (u8, SocketId) {
     ((tag >> 56) as u8, SocketId { index: tag as u32, generation: (tag >> 32) as u32 & GENERATION_MASK })
 }
@@ -24,7 +24,7 @@ pub fn untag(tag: u64) -> (u8, SocketId) {
 /// A listening descriptor.
 pub struct Listener {
     pub token: u32,
-    /// `None` once it is closed; the place is kept until the kernel has let go of the accept.
+    /// `None` once closed. The entry is kept until the kernel has released the accept.
     pub fd: Option<OwnedFd>,
 }
 
@@ -33,7 +33,7 @@ pub struct Open {
     sockets: Slab<Socket>,
     next_generation: u32,
     pub listeners: Slab<Listener>,
-    /// The executor winds up: nothing more is received.
+    /// Whether the executor is shutting down and has stopped receiving.
     pub ending: bool,
 }
 
@@ -42,7 +42,7 @@ impl Open {
         self.insert(fd.into_raw_fd())
     }
 
-    /// A socket without a descriptor, which is to get one.
+    /// Adds a socket that gets its descriptor later.
     pub fn add_unconnected(&mut self) -> SocketId {
         self.insert(-1)
     }
@@ -54,7 +54,7 @@ impl Open {
         SocketId { index, generation }
     }
 
-    /// A place without a connection behind it.
+    /// Adds a placeholder without a connection.
     pub fn reserve(&mut self) -> SocketId {
         let index = self.sockets.insert(Socket::closed()) as u32;
         SocketId { index, generation: 0 }
@@ -64,17 +64,17 @@ impl Open {
         self.sockets.get_mut(id.index as usize).filter(|socket| socket.generation == id.generation)
     }
 
-    /// Whether a socket is there and not being closed.
+    /// Returns whether the socket exists and is not closing.
     pub fn has(&mut self, id: SocketId) -> bool {
         self.socket(id).is_some_and(|socket| !socket.closing)
     }
 
-    /// Takes a socket out; its descriptor is then the caller's.
+    /// Removes a socket. The caller becomes the owner of its descriptor.
     pub fn remove(&mut self, id: SocketId) -> Socket {
         self.sockets.remove(id.index as usize)
     }
 
-    /// Tells all peers that their connections have ended.
+    /// Shuts down all connections.
     pub fn hang_up(&mut self) {
         for (_, socket) in &mut self.sockets {
             socket.say_goodbye();
@@ -82,7 +82,7 @@ impl Open {
         }
     }
 
-    /// Whether a send is in flight, or a listener held by the kernel.
+    /// Returns whether a send is in flight or the kernel still holds a listener.
     pub fn is_busy(&self) -> bool {
         !self.listeners.is_empty() || self.sockets.iter().any(|(_, socket)| socket.sending.is_some())
     }

@@ -1,4 +1,5 @@
-//! The io_uring driver: operations are queued as submission entries and submitted once a tick. A completion's user data identifies its operation.
+//! The io_uring driver. Operations are queued as submission entries and submitted once per tick. A completion's user
+//! data identifies its operation.
 
 use std::collections::VecDeque;
 use std::io;
@@ -43,7 +44,7 @@ fn token_data(op: Op, token: u32) -> u64 {
     user_data(op, SocketId { index: token, generation: 0 })
 }
 
-/// Whether that is all there is to say: a send is done, and nobody waits for it.
+/// Returns whether `completion` only finishes a quiet send.
 fn is_end_of_quiet_send(open: &mut Open, completion: &cqueue::Entry) -> bool {
     let (op, id) = untag(completion.user_data());
     op == Op::Send as u8
@@ -53,28 +54,29 @@ fn is_end_of_quiet_send(open: &mut Open, completion: &cqueue::Entry) -> bool {
 
 pub struct Uring {
     ring: Ring,
-    /// The receive buffers to register with a ring of the full size, while the ring is small and has had no socket.
+    /// The receive buffers to register with a full-size ring. Set while the ring is small and has never had a socket.
     to_enlarge: Option<BufferTable>,
-    /// Completions that belong to this tick and have not been taken: what its work causes belongs to the next one.
+    /// The number of unhandled completions in this tick. Completions that arrive during the tick belong to the next
+    /// one.
     left: usize,
-    /// Sockets that found no receive buffer, in the order in which they get one.
+    /// Sockets that found no receive buffer, in the order in which they are retried.
     starved: VecDeque<SocketId>,
     watched: Vec<(u32, RawFd)>,
-    /// What wakes this executor where a ring message cannot.
+    /// The eventfd that wakes this executor when a ring message cannot.
     event_fd: RawFd,
-    /// The user data of the wake-ups that failed as ring messages: these go to the event descriptor from then on. It
-    /// names the ring too, so a failure at a ring that was just replaced does not count for the new one.
+    /// The user data of wake-ups that failed as ring messages. These wake-ups use the eventfd instead. The user data
+    /// includes the ring, so a failure on a replaced ring does not affect the new ring.
     slow_wake: Vec<u64>,
     activity: Activity,
-    /// Sends were pushed since the ring was last entered.
+    /// Whether sends were pushed since the ring was last entered.
     sends: bool,
-    /// The ring was entered for them, and what came of it belongs to the next tick.
+    /// Whether the ring was already entered to submit those sends. Their completions belong to the next tick.
     is_entered: bool,
-    /// That is here, and comes before what is in the ring.
+    /// Completions collected early. They are handled before those still in the ring.
     early: VecDeque<cqueue::Entry>,
-    /// Some of it cannot wait until the next sleep is over.
+    /// Whether any completion in `early` must be handled before sleeping.
     is_urgent: bool,
-    /// A failure of the ring that the executor cannot outlive.
+    /// A ring error that is fatal to the executor.
     broken: Option<io::Error>,
 }
 
@@ -111,8 +113,8 @@ impl Uring {
         self.ring.fd()
     }
 
-    /// Replaces a small ring by one of the full size; to be called before a socket is added. Returns whether it did.
-    /// If the kernel refuses the new ring, the small one serves the sockets, with more system calls under load.
+    /// Replaces a small ring with a full-size ring, and returns whether it did. Call this before adding a socket. If
+    /// the kernel refuses the new ring, the small ring serves the sockets, at the cost of more system calls under load.
     pub fn enlarge_ring(&mut self) -> bool {
         let Some(table) = self.to_enlarge.take() else { return false };
         // SAFETY: the small ring has had no socket, and gets none if this succeeds.
@@ -163,7 +165,7 @@ impl Uring {
         self.push(opcode::Close::new(types::Fd(fd)).build(), token_data(Op::Ignore, 0));
     }
 
-    /// Asks for a completion each time that `fd` becomes readable.
+    /// Requests a completion each time `fd` becomes readable.
     fn poll(&mut self, fd: RawFd, data: u64) {
         self.push(opcode::PollAdd::new(types::Fd(fd), libc::POLLIN as u32).multi(true).build(), data);
     }
@@ -173,7 +175,7 @@ impl Uring {
     }
 
     fn push_send(&mut self, id: SocketId, socket: &mut Socket) {
-        // The kernel itself repeats a send until all of it is out, so a slow reader costs few completions.
+        // With `MSG_WAITALL` the kernel retries until everything is sent, so a slow reader causes few completions.
         const FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
         let fd = types::Fd(socket.fd);
         let Some(outgoing) = socket.outgoing() else { return };
@@ -184,8 +186,8 @@ impl Uring {
         self.push(entry, user_data(Op::Send, id));
     }
 
-    /// Arms the receives of sockets that had found no buffer, as many as have a good chance now. All at once, most of them would only
-    /// come back: with thousands of busy connections that would be quadratic.
+    /// Re-arms the receives of sockets that found no buffer, limited to a number that is likely to get one. Re-arming
+    /// all would make most fail again, which is quadratic with thousands of busy connections.
     fn feed_starved(&mut self, open: &mut Open) {
         for _ in 0..usize::from(RECEIVE_BUFFERS / 2).min(self.starved.len()) {
             let Some(id) = self.starved.pop_front() else { break };
@@ -208,7 +210,7 @@ impl Uring {
         }
     }
 
-    /// Takes account of a completion and says what the service is to be told; a received buffer is named by its id.
+    /// Updates the socket state for a completion, and returns the result for the service.
     fn complete(&mut self, open: &mut Open, completion: &cqueue::Entry) -> Completed {
         let (op, id) = untag(completion.user_data());
         let result = completion.result();
@@ -252,7 +254,7 @@ impl Uring {
         let ended = !cqueue::more(flags);
         let (listener, closed) = (open.listeners[place].token, open.listeners[place].fd.is_none());
         if result >= 0 {
-            // SAFETY: the kernel has just made this descriptor for us.
+            // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
             let fd = unsafe { OwnedFd::from_raw_fd(result) };
             if ended {
                 self.listen(open, place);
@@ -266,7 +268,7 @@ impl Uring {
             }
             return Completed::Nothing;
         }
-        // Out of descriptors or memory: accepting at once again would only spin.
+        // Out of descriptors or memory: retrying immediately would only spin.
         static PAUSE: types::Timespec = types::Timespec::new().nsec(ACCEPT_PAUSE_MS as u32 * 1_000_000);
         self.push(opcode::Timeout::new(&raw const PAUSE).build(), token_data(Op::Pause, place as u32));
         Event::AcceptFailed { listener, error }.into()
@@ -313,7 +315,7 @@ impl Uring {
 
     fn complete_receive_into(&mut self, open: &mut Open, id: SocketId, result: i32) -> Completed {
         let Some(socket) = open.socket(id) else { return Completed::Nothing };
-        // SAFETY: the kernel has written `result` bytes where this receive was to write.
+        // SAFETY: the kernel has written `result` bytes to the buffer of this receive.
         let Some(buffer) = (unsafe { socket.received_into(result.max(0) as usize) }) else { return Completed::Nothing };
         if socket.closing {
             self.finish_close(open, id);
@@ -371,7 +373,7 @@ impl Driver for Uring {
 
     fn stop_listening(&mut self, open: &mut Open, place: usize) {
         let Some(fd) = open.listeners[place].fd.take() else { return };
-        // The accept that is under way would hold the port until it is cancelled.
+        // The accept in flight would hold the port until it is cancelled.
         descriptor::stop_accepting(&fd);
         self.cancel(token_data(Op::Accept, place as u32));
         self.close_fd(fd.into_raw_fd());
@@ -405,7 +407,7 @@ impl Driver for Uring {
                 socket.receiving = Receiving::Stopping;
                 self.cancel(user_data(Op::Receive, id));
             }
-            // The kernel knows nothing of it.
+            // No receive is in flight, so there is nothing to cancel.
             Receiving::Starved => socket.receiving = Receiving::Idle,
             Receiving::Idle | Receiving::Stopping | Receiving::Into { .. } => {}
         }
@@ -425,7 +427,7 @@ impl Driver for Uring {
 
     fn close(&mut self, open: &mut Open, id: SocketId) {
         let Some(socket) = open.socket(id) else { return };
-        // The peer learns of it now; the descriptor is open for as long as the kernel works on it.
+        // Notify the peer immediately. The descriptor stays open while the kernel has operations on it.
         descriptor::hang_up(socket.fd);
         let receiving = match socket.receiving {
             Receiving::Idle | Receiving::Stopping => None,
@@ -453,8 +455,8 @@ impl Driver for Uring {
         self.push(message.build().flags(squeue::Flags::SKIP_SUCCESS), data(fd));
     }
 
-    /// Sends are complete when they are submitted, as a rule. To sleep at once, until something else happens beside them, would take a timer, and to arm one is
-    /// an exit to the host on a virtual machine.
+    /// Submits pending sends before sleeping, because they usually complete on submission. Submitting them with the
+    /// sleep and waiting for a further event would need a timer, and arming one causes a VM exit on a virtual machine.
     fn hand_over(&mut self, open: &mut Open) {
         if !std::mem::take(&mut self.sends) {
             return;

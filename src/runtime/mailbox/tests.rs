@@ -1,6 +1,8 @@
+//! Tests the allocation, growth, ordering and freeing of mailbox queues.
+
 use super::*;
 
-/// The replication executor and shard 0.
+/// Returns the mailboxes of the control executor and shard 0.
 fn pair() -> (Mailboxes<usize>, Mailboxes<usize>) {
     let mut ends = mesh(1).expect("mailboxes");
     (ends.remove(0), ends.remove(0))
