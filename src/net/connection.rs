@@ -10,14 +10,14 @@ use tracing::debug;
 
 use crate::base::sys;
 
-/// The two ends of a connection.
+/// The peer and local addresses of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ends {
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
 }
 
-/// The addresses of a connected descriptor; none for a UNIX socket.
+/// Returns the addresses of a connected socket. Both are `None` for a UNIX socket.
 pub fn ends(fd: &impl AsFd) -> Ends {
     let socket = SockRef::from(fd);
     Ends {
@@ -26,11 +26,11 @@ pub fn ends(fd: &impl AsFd) -> Ends {
     }
 }
 
-/// The longest silence before a probe, and between two, that the kernel takes.
+/// The largest keepalive idle time and probe interval that the kernel accepts.
 const MAX_KEEPALIVE: Duration = Duration::from_secs(32767);
 
-/// Sets what a TCP connection needs: no delay, and probes after `keepalive` of silence (zero: none). Without them it works as well, so
-/// an option that the kernel refuses is only noted.
+/// Sets `TCP_NODELAY`, and keepalive probes after `keepalive` of idle time (zero disables them). The connection works
+/// without these options, so failures are only logged.
 pub fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
     let socket = SockRef::from(fd);
     if let Err(error) = socket.set_tcp_nodelay(true) {
@@ -39,7 +39,7 @@ pub fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
     if keepalive.is_zero() {
         return;
     }
-    // As Redis: a third of the time between probes, three probes.
+    // As in Redis: three probes, at intervals of one third of the idle time.
     let silence = keepalive.min(MAX_KEEPALIVE);
     let probes = TcpKeepalive::new().with_time(silence).with_interval((silence / 3).max(Duration::from_secs(1)));
     if let Err(error) = socket.set_tcp_keepalive(&probes.with_retries(3)) {
@@ -47,22 +47,23 @@ pub fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
     }
 }
 
-/// Lets the kernel wait to fill packets of a connection.
+/// Clears `TCP_NODELAY`, so that the kernel may delay small packets.
 pub fn allow_delay(fd: &impl AsFd) -> io::Result<()> {
     SockRef::from(fd).set_tcp_nodelay(false)
 }
 
-/// Which of these connections their peers have ended or broken, whatever is left to be read of them. One system call.
+/// Returns, for each connection, whether the peer has closed or reset it, even if unread data remains. Uses one system
+/// call.
 pub fn hung_up(fds: &[RawFd]) -> Vec<bool> {
     sys::poll_now(fds, libc::POLLRDHUP | libc::POLLHUP | libc::POLLERR)
 }
 
-/// Whether nothing can be sent to the peer of a connection any more. One that has only ended its own side may still read.
+/// Returns whether sending to the peer has become impossible. A peer that has only half-closed may still read.
 pub fn is_broken(fd: RawFd) -> bool {
     sys::poll_now(&[fd], libc::POLLHUP | libc::POLLERR) == [true]
 }
 
-/// Writes a last line to a connection that is refused, as far as it goes without waiting.
+/// Writes a final line to a rejected connection without blocking, and closes it.
 pub fn refuse(fd: OwnedFd, line: &[u8]) {
     if let Err(error) = SockRef::from(&fd).send_with_flags(line, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) {
         debug!("Writing to a refused connection: {error}");

@@ -1,12 +1,13 @@
-//! Connections of one executor to other nodes: name resolution, connecting and buffered sending.
+//! An executor's connections (*links*) to other nodes: name resolution, connecting and buffered sending.
 //!
-//! A service passes every event to [`Links::on_event`] first, and handles what that returns. It receives from a link as from any socket, but sends only
-//! through [`Links::send`].
+//! A service passes every event to [`Links::on_event`] first, and handles the event that it returns. The service
+//! receives from a link as from any socket, but sends only through [`Links::send`].
 //!
 //! Invariants
-//! - each attempt yields one [`Event::Connected`], or [`Event::Ended`] if the transport's handshake fails; after an error a link can only be closed
-//! - a name's addresses are tried in the resolver's order
-//! - at most [`Target::unsent_bytes`] are queued behind a send in flight
+//! - Each attempt yields one [`Event::Connected`], or [`Event::Ended`] if the transport's handshake fails. After an
+//!   error, a link can only be closed.
+//! - The addresses of a name are tried in the resolver's order.
+//! - At most [`Target::max_unsent_bytes`] are queued while a send is in flight.
 
 use std::collections::HashMap;
 use std::io;
@@ -24,29 +25,29 @@ use super::tls;
 use crate::resp::Out;
 use crate::runtime::{Event, Io, SocketId};
 
-/// How long a name may take: what the system's resolver gives three servers.
+/// The time limit for name resolution. It matches the system resolver's total timeout for three servers.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whom to connect to, and how.
+/// The destination and options of a link.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// A name or an address.
+    /// A host name or an IP address.
     pub host: String,
     pub port: u16,
-    /// The address of this host to connect from, if that can be.
+    /// The local source address to bind to, if possible.
     pub from: Option<IpAddr>,
-    /// After so long a silence the kernel asks whether the peer is there; zero: never.
+    /// The idle time before TCP keepalive probes. Zero disables them.
     pub keepalive: Duration,
-    /// How much may wait to be sent.
+    /// The limit on bytes queued for sending.
     pub unsent_bytes: usize,
-    /// `None` for a plain link.
+    /// The TLS context, or `None` for a plaintext link.
     pub tls: Option<tls::Context>,
 }
 
 enum Stage {
-    /// The name is being resolved since then.
+    /// Name resolution has been in progress since this time.
     Resolving(Instant),
-    /// The addresses that are tried if this one fails.
+    /// Connecting, with the addresses to try if the current one fails.
     Connecting(vec::IntoIter<SocketAddr>),
     Connected,
 }
@@ -55,23 +56,24 @@ struct Link {
     target: Target,
     stage: Stage,
     ends: Ends,
-    /// What waits for the connection, or for the send that is under way.
+    /// Bytes that wait for the connection to be established, or for the send in flight to finish.
     unsent: Vec<u8>,
-    /// What is left of that send.
+    /// The remaining bytes of the send in flight.
     sending_bytes: usize,
 }
 
 pub struct Links {
-    /// The service's token for the resolver's answers.
+    /// The watch token that signals resolver answers.
     token: u32,
     links: HashMap<SocketId, Link>,
     lookup: Lookup,
-    /// Made for the first name.
+    /// The resolver, created when the first name is looked up.
     resolver: Option<Resolver>,
 }
 
 impl Links {
-    /// `token` is one that the service gives to no other descriptor that it [watches](Io::watch).
+    /// Creates an empty set of links. The service must not use `token` for any other descriptor that it
+    /// [watches](Io::watch).
     pub fn new(token: u32) -> Links {
         Links { token, links: HashMap::new(), lookup: resolver::system, resolver: None }
     }
@@ -81,8 +83,8 @@ impl Links {
         Links { lookup, ..Links::new(token) }
     }
 
-    /// Begins a link. [`Event::Connected`] tells how that went, in a later tick. How long that may take, over all addresses of a name, is for the service to
-    /// say: it [closes](Links::close) what takes too long.
+    /// Starts connecting. [`Event::Connected`] reports the outcome in a later tick. There is no connect timeout here:
+    /// the service [closes](Links::close) a link that takes too long.
     pub fn open<M>(&mut self, io: &mut Io<M>, target: Target) -> SocketId {
         let id = io.new_socket();
         let address = target.host.parse().map(|ip| SocketAddr::new(ip, target.port));
@@ -103,8 +105,9 @@ impl Links {
         id
     }
 
-    /// Takes an accepted connection as a link; `target` says how, and its address is not used. With TLS the peer must show a certificate, and
-    /// [`Event::Connected`] tells when it has; a plain link is connected at once.
+    /// Adopts an accepted connection as a link, using the options of `target` but not its address. With TLS the peer
+    /// must present a certificate, and [`Event::Connected`] follows the handshake. A plaintext link is connected
+    /// immediately.
     pub fn accept<M>(&mut self, io: &mut Io<M>, fd: OwnedFd, target: Target) -> io::Result<SocketId> {
         let transport = target.tls.as_ref().map(tls::Context::accept_node).transpose()?;
         let stage = Stage::Connecting(Vec::new().into_iter());
@@ -118,7 +121,7 @@ impl Links {
         Ok(id)
     }
 
-    /// Ends a link, however far it has come. What was not sent is dropped.
+    /// Closes a link in any state. Unsent bytes are dropped.
     pub fn close<M>(&mut self, io: &mut Io<M>, id: SocketId) {
         io.close(id);
         let Some(link) = self.links.remove(&id) else { return };
@@ -130,8 +133,8 @@ impl Links {
         }
     }
 
-    /// Sends `bytes` behind everything that was said before, if only when the link is connected. False if there is no room for them: then none of them
-    /// will be sent.
+    /// Queues `bytes` after all earlier data, even if the link is not connected yet. Returns false, and queues nothing,
+    /// if they do not fit.
     pub fn send<M>(&mut self, io: &mut Io<M>, id: SocketId, bytes: &[u8]) -> bool {
         let Some(link) = self.links.get_mut(&id) else { return false };
         let has_room = link.unsent.len() + bytes.len() <= link.target.unsent_bytes;
@@ -142,17 +145,17 @@ impl Links {
         has_room
     }
 
-    /// What the kernel has not taken yet of all that was sent on a link.
+    /// Returns the number of bytes sent on a link that the kernel has not accepted yet.
     pub fn pending_bytes(&self, id: SocketId) -> usize {
         self.links.get(&id).map_or(0, |link| link.unsent.len() + link.sending_bytes)
     }
 
-    /// The two ends of a link; of one that is not connected yet, the address that is being tried.
+    /// Returns the endpoints of a link. While connecting, the peer is the address being tried.
     pub fn ends(&self, id: SocketId) -> Option<&Ends> {
         self.links.get(&id).map(|link| &link.ends)
     }
 
-    /// Takes what is for the links alone; the rest is the service's.
+    /// Consumes events that concern only the links, and returns all other events to the service.
     pub fn on_event<'a, M>(&mut self, io: &mut Io<M>, event: Event<'a>) -> Option<Event<'a>> {
         if matches!(event, Event::Readable { token } if token == self.token) {
             self.on_answers(io);
@@ -177,7 +180,7 @@ impl Links {
         Some(event)
     }
 
-    /// Lets links fail whose names take too long; to be called every now and then.
+    /// Fails the links whose name resolution has timed out. Call this periodically.
     pub fn tend<M>(&mut self, io: &mut Io<M>, now: Instant) {
         for (id, link) in &mut self.links {
             if let Stage::Resolving(since) = link.stage
@@ -232,7 +235,7 @@ impl Link {
         Ok(())
     }
 
-    /// Tries the next address; false if there is none.
+    /// Tries the next address. Returns false if there is none.
     fn connect<M>(&mut self, io: &mut Io<M>, id: SocketId) -> bool {
         let Stage::Connecting(addresses) = &mut self.stage else { return false };
         let Some(mut address) = addresses.next() else { return false };
@@ -260,7 +263,7 @@ impl Link {
         self.flush(io, id);
     }
 
-    /// Sends what waits, unless a send is under way.
+    /// Sends the queued bytes, unless a send is in flight.
     fn flush<M>(&mut self, io: &mut Io<M>, id: SocketId) {
         if matches!(self.stage, Stage::Connected) && !self.unsent.is_empty() && !io.is_sending(id) {
             self.sending_bytes = self.unsent.len();
@@ -269,13 +272,14 @@ impl Link {
     }
 }
 
-/// A socket to connect to `address` with, bound to `from` if that can be: as in Redis, it is better to connect from another address than not.
+/// Creates a socket for connecting to `address`, bound to `from` if possible. As in Redis, a failed bind does not
+/// prevent the connection.
 fn socket_for(address: SocketAddr, from: Option<IpAddr>) -> io::Result<OwnedFd> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), Some(Protocol::TCP))?;
     if let Some(from) = from
         && let Err(error) = socket.bind(&SocketAddr::new(from, 0).into())
     {
-        warn!("The source address {from} cannot be used, the kernel chooses: {error}");
+        warn!("The source address {from} cannot be used, so the kernel chooses one: {error}");
     }
     Ok(socket.into())
 }

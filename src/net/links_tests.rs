@@ -1,3 +1,5 @@
+//! Tests name resolution, connecting and the send queue of links.
+
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +12,7 @@ use crate::runtime::testing::Lone;
 use crate::runtime::{Event, SocketId};
 
 const RESOLVED: u32 = 7;
-/// What a link may keep in these tests.
+/// The send queue limit of a link in these tests.
 const UNSENT_BYTES: usize = 100;
 
 fn to(host: &str, port: u16) -> Target {
@@ -23,7 +25,7 @@ fn listen() -> (TcpListener, u16) {
     (listener, port)
 }
 
-/// Ticks until so many links have come to their end: each with the text of its error.
+/// Ticks until `count` links have connected or failed. Returns each link with its error text.
 fn outcomes(lone: &mut Lone, links: &mut Links, count: usize) -> Vec<(SocketId, Option<String>)> {
     let mut ended = Vec::new();
     while ended.len() < count {
@@ -36,7 +38,7 @@ fn outcomes(lone: &mut Lone, links: &mut Links, count: usize) -> Vec<(SocketId, 
     ended
 }
 
-/// Nobody listens at the first address.
+/// Resolves to two addresses, of which the first has no listener.
 fn two_addresses(_: &str) -> io::Result<Vec<SocketAddr>> {
     Ok([2, 1].map(|last| SocketAddr::from((Ipv4Addr::new(127, 0, 0, last), 0))).into())
 }
@@ -104,7 +106,7 @@ fn names_that_hang_hold_up_no_others_and_take_no_more_threads() {
     let (_listener, port) = listen();
     let mut links = Links::with_lookup(RESOLVED, lookup);
     let mut open = |links: &mut Links, name: String| links.open(&mut lone.io, to(&name, port));
-    // The same name again takes no thread of its own.
+    // A repeated name does not take another thread.
     let mut hanging: Vec<SocketId> =
         (0..2 * (THREADS - 1)).map(|link| open(&mut links, format!("hangs-{}", link / 2))).collect();
     let good = open(&mut links, "good".into());
@@ -129,7 +131,7 @@ fn what_waits_for_a_send_is_bounded_and_leaves_in_order() {
         outcomes(&mut lone, &mut links, 1);
         let (mut peer, _) = listener.accept().expect("the link");
         let mut said = Vec::new();
-        // The first leaves at once, and the others wait for its end.
+        // The first message is sent immediately, and the others wait until it completes.
         for byte in 0..=20 {
             let message = [byte; UNSENT_BYTES / 10];
             let has_room = byte <= 10;

@@ -1,4 +1,4 @@
-//! Listening sockets.
+//! Opens TCP and UNIX listening sockets, and detects addresses that other processes use.
 
 use std::fmt;
 use std::fs::File;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 
-/// A listener that could not be opened, with what to do.
+/// A failure to open a listener. Its message suggests a fix.
 #[derive(Debug)]
 pub struct ListenError {
     pub at: String,
@@ -20,7 +20,7 @@ pub struct ListenError {
 }
 
 impl ListenError {
-    /// Whether this host simply does not have the address (or its family).
+    /// Returns whether this host lacks the address or its address family.
     pub fn is_missing_address(&self) -> bool {
         matches!(
             self.error.raw_os_error(),
@@ -51,7 +51,7 @@ impl fmt::Display for ListenError {
 
 impl std::error::Error for ListenError {}
 
-/// Opens a TCP listener that shares its port with the other cores' listeners.
+/// Opens a TCP listener that shares its port with the listeners of the other shards.
 pub fn listen_tcp(address: SocketAddr, backlog: i32) -> Result<OwnedFd, ListenError> {
     let open = || -> io::Result<OwnedFd> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), Some(Protocol::TCP))?;
@@ -67,16 +67,16 @@ pub fn listen_tcp(address: SocketAddr, backlog: i32) -> Result<OwnedFd, ListenEr
     open().map_err(|error| ListenError { at: address.to_string(), error })
 }
 
-/// A socket that this process listens with.
+/// A TCP listener that this process owns.
 #[derive(Clone, Copy, Debug)]
 pub struct Held {
     pub address: SocketAddr,
-    /// What /proc calls it.
+    /// The inode that identifies the socket in /proc.
     inode: u64,
 }
 
 impl Held {
-    /// None for a UNIX socket.
+    /// Identifies the listener `fd`. Returns `None` for a UNIX socket.
     pub fn of(fd: BorrowedFd<'_>) -> io::Result<Option<Held>> {
         let Some(address) = SockRef::from(&fd).local_addr()?.as_socket() else { return Ok(None) };
         let inode = File::from(fd.try_clone_to_owned()?).metadata()?.ino();
@@ -84,12 +84,14 @@ impl Held {
     }
 }
 
-/// Fails if some other process listens at the address, and does so for longer than `patience`: of one that was killed, the kernel closes the
-/// listeners only a moment after its end. Cores of one node share a port, so the kernel alone would let a second node join in.
-/// `held` is where this process listens itself.
-pub fn check_free(address: SocketAddr, held: &[Held], patience: Duration) -> Result<(), ListenError> {
+/// Fails if another process keeps listening on `address` for longer than `timeout`. `held` lists this process's own
+/// listeners.
+///
+/// The shards of a node share a port, so the kernel alone would let a second node bind it too. The timeout covers a
+/// killed process, whose listeners close shortly after it exits.
+pub fn check_free(address: SocketAddr, held: &[Held], timeout: Duration) -> Result<(), ListenError> {
     const PAUSE: Duration = Duration::from_millis(10);
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         let probed = match probe(address) {
             Err(error)
@@ -108,13 +110,13 @@ pub fn check_free(address: SocketAddr, held: &[Held], patience: Duration) -> Res
     }
 }
 
-/// Whether one listener would get connections to the other's address.
+/// Returns whether one listener would receive connections for the other's address.
 pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let same_ip = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && one.is_ipv4() == other.is_ipv4() && same_ip
 }
 
-/// Fails with `in_use` if an address is taken by others than this process.
+/// Fails with `in_use` if another process listens on an overlapping address.
 fn check_others(address: SocketAddr, held: &[Held], in_use: io::Error) -> io::Result<()> {
     let table = File::open(if address.is_ipv4() { "/proc/self/net/tcp" } else { "/proc/self/net/tcp6" })?;
     for line in BufReader::new(table).lines().skip(1) {
@@ -127,14 +129,14 @@ fn check_others(address: SocketAddr, held: &[Held], in_use: io::Error) -> io::Re
     Ok(())
 }
 
-/// Address and inode of a line of /proc/net/tcp or tcp6 that is about a listener.
+/// Returns the address and inode from a line of /proc/net/tcp or tcp6, if the line describes a listener.
 fn listener_of(line: &str) -> Option<(SocketAddr, u64)> {
     const LISTEN: &str = "0A";
     let mut fields = line.split_ascii_whitespace();
     let (ip, port) = fields.nth(1)?.split_once(':')?;
     let is_listener = fields.nth(1)? == LISTEN;
     let inode = fields.nth(5)?.parse().ok()?;
-    // 32-bit words as they are in memory.
+    // The address is printed as 32-bit words in native byte order.
     let word = |at: usize| u32::from_str_radix(ip.get(at * 8..at * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
     let ip = match ip.len() {
         8 => IpAddr::from(word(0)?),
@@ -156,10 +158,10 @@ fn probe(address: SocketAddr) -> io::Result<()> {
     socket.listen(1)
 }
 
-/// Whether a process listens at that path, however busy it is.
+/// Returns whether a process listens at `path`, even if it is too busy to accept.
 fn is_served(path: &Path) -> io::Result<bool> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
-    // One that does not accept has a full queue.
+    // A listener that does not accept has a full queue.
     let is_full = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
     Ok(socket.connect(&SockAddr::unix(path)?).map_or_else(is_full, |()| true))
 }
@@ -176,7 +178,7 @@ pub fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedF
         }
         let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec(), None)?;
         socket.bind(&SockAddr::unix(path)?)?;
-        // Before anybody can connect.
+        // Set the permissions before any client can connect.
         if permissions != 0 {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(permissions))?;
         }
@@ -223,7 +225,7 @@ mod tests {
         let held = Held::of(own.as_fd()).unwrap().unwrap();
         let all = SocketAddr::new(all.ip(), held.address.port());
         check_free(all, &[held], Duration::ZERO).unwrap();
-        // As another process that shares its port: not known to be ours.
+        // Simulates another process that shares the port: this listener is not in `held`.
         let _other = listen_tcp(held.address, 1).unwrap();
         let error = check_free(all, &[held], Duration::ZERO).unwrap_err();
         assert_eq!(error.error.kind(), io::ErrorKind::AddrInUse);

@@ -1,9 +1,10 @@
-//! Addresses and connections: where to listen, one maker of outgoing links, and TLS.
+//! Networking: listeners, socket options, outgoing links, name resolution and TLS.
 //!
-//! Guarantees
-//! - no name is resolved on an executor's thread, except while the node starts or its listeners change
-//! - an outgoing link has its [`SocketId`](crate::runtime::SocketId) from the beginning, and exactly one end: connected or failed
-//! - bytes that wait for a send are bounded
+//! Invariants
+//! - No name is resolved on an executor, except during start-up or when the listeners change.
+//! - An outgoing link has its [`SocketId`](crate::runtime::SocketId) from the start, and exactly one outcome: connected
+//!   or failed.
+//! - Send queues are bounded.
 //!
 //! Knows nothing of the protocol spoken on a connection.
 

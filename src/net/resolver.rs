@@ -1,9 +1,9 @@
-//! Name resolution on helper threads, because the system's resolver can block for any time.
+//! Name resolution on background threads, because the system resolver can block indefinitely.
 //!
 //! Invariants
-//! - at most [`THREADS`] look-ups run at once, each on its own thread. One that takes longer than [`PATIENCE`] no longer counts, up to a total of
-//!   [`MOST_THREADS`]
-//! - a name has one look-up at a time, unless that one hangs
+//! - At most [`THREADS`] lookups run at once, each on its own thread. A lookup that exceeds [`HUNG_AFTER`] is not
+//!   counted, up to a total of [`MAX_THREADS`].
+//! - A name has one lookup at a time, unless that lookup hangs.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,27 +16,27 @@ use std::time::{Duration, Instant};
 
 use crate::runtime::Signal;
 
-/// Enough for some names that hang beside those that do not.
+/// The number of concurrent lookups. A few hanging names do not block the others.
 pub const THREADS: usize = 8;
-/// A look-up that takes longer will hardly end: the system's resolver gives up after half of it.
+/// A lookup that takes longer counts as hung. The system resolver gives up after half this time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Threads in all, with those that hang.
+/// The limit on all threads, including hung ones.
 const MOST_THREADS: usize = 64;
 
-/// Finds the addresses of a name; their port means nothing.
+/// A function that resolves a name. The ports of the returned addresses are meaningless.
 pub type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
-/// [`Lookup`] as the system does it: hosts file, name servers, whatever it is set up for.
+/// Resolves a name with the system resolver: hosts file, name servers or whatever else is configured.
 pub fn system(name: &str) -> io::Result<Vec<SocketAddr>> {
     Ok((name, 0).to_socket_addrs()?.collect())
 }
 
-/// A name, and what was found.
+/// A name and the result of its lookup.
 pub type Answer = (String, io::Result<Vec<SocketAddr>>);
 
 pub struct Resolver {
     lookup: Lookup,
-    /// Names that threads ask for, and since when.
+    /// Names being looked up, with their start times.
     asked: Vec<(String, Instant)>,
     /// Names that wait for a thread.
     waiting: VecDeque<String>,
@@ -52,7 +52,7 @@ impl Resolver {
         Ok(Resolver { lookup, asked: Vec::new(), waiting: VecDeque::new(), sender, receiver, signal })
     }
 
-    /// Readable when there are [answers](Resolver::answers).
+    /// Returns a descriptor that is readable when there are [answers](Resolver::answers).
     pub fn fd(&self) -> RawFd {
         self.signal.fd()
     }
@@ -64,7 +64,7 @@ impl Resolver {
         }
     }
 
-    /// Nobody waits for this name any more.
+    /// Cancels the lookup of `name` if it has not started yet.
     pub fn forget(&mut self, name: &str) {
         self.waiting.retain(|waiting| waiting != name);
     }
@@ -81,7 +81,7 @@ impl Resolver {
         answers
     }
 
-    /// Names whose look-ups may still end.
+    /// Returns the names whose lookups are running and not hung.
     fn hopeful(&self) -> impl Iterator<Item = &str> {
         self.asked.iter().filter(|(_, since)| since.elapsed() < PATIENCE).map(|(name, _)| name.as_str())
     }
@@ -99,7 +99,7 @@ impl Resolver {
                 signal.raise();
             };
             if let Err(error) = thread::Builder::new().name("resolver".into()).spawn(ask) {
-                // The receiver is a field: it is there.
+                // Cannot fail, because `self` owns the receiver.
                 let _ = self.sender.send((name.clone(), Err(error)));
                 self.signal.raise();
             }

@@ -1,11 +1,11 @@
-//! `tls-protocols`, `tls-ciphers` and `tls-ciphersuites`: OpenSSL's names for what rustls has.
+//! Maps the OpenSSL names in `tls-protocols`, `tls-ciphers` and `tls-ciphersuites` to rustls algorithms.
 
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{self, cipher_suite::*, kx_group};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-/// A suite, its name, and the keywords of ciphers(1) that select it beside [`COMMON_KEYWORDS`].
+/// A cipher suite, its OpenSSL name, and the ciphers(1) keywords that select it in addition to [`COMMON_KEYWORDS`].
 struct Cipher(SupportedCipherSuite, &'static str, &'static str);
 
 const COMMON_KEYWORDS: &str = "ALL DEFAULT HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
@@ -27,7 +27,7 @@ static TLS13_CIPHERS: [Cipher; 3] = [
 ];
 
 impl Cipher {
-    /// `selector` is a name, or keywords joined by `+`.
+    /// Returns whether `selector`, which is a name or keywords joined by `+`, selects this suite.
     fn matches(&self, selector: &str) -> bool {
         let Cipher(_, name, keywords) = self;
         let has = |word| keywords.split(' ').chain(COMMON_KEYWORDS.split(' ')).any(|known| known == word);
@@ -54,7 +54,8 @@ pub fn versions(protocols: &str) -> Result<Vec<&'static SupportedProtocolVersion
 pub fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvider, String> {
     let mut cipher_suites = select("tls-ciphersuites", ciphersuites, &TLS13_CIPHERS)?;
     cipher_suites.extend(select("tls-ciphers", ciphers, &TLS12_CIPHERS)?);
-    // Without P-384: a rustls server chooses it whenever it is offered, which costs a millisecond and mostly a second round trip.
+    // Omit P-384. A rustls server chooses it whenever it is offered, which costs a millisecond and usually a second
+    // round trip.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
     Ok(CryptoProvider { cipher_suites, kx_groups, ..ring::default_provider() })
 }

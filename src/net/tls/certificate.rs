@@ -1,4 +1,4 @@
-//! The fields of an X.509 certificate (RFC 5280, 4.1) that rustls does not expose. Nothing here verifies anything.
+//! Parses the fields of an X.509 certificate (RFC 5280, 4.1) that rustls does not expose. Performs no verification.
 
 use der::asn1::{AnyRef, BitStringRef, GeneralizedTime, ObjectIdentifier, UtcTime};
 use der::{Decode, Reader, SliceReader, Tag, Tagged};
@@ -10,14 +10,14 @@ const BASIC_CONSTRAINTS: &str = "2.5.29.19";
 const VERSION_TAG: u8 = 0xa0;
 const EXTENSIONS_TAG: u8 = 0xa3;
 
-/// Fields in DER, with tag and length.
+/// The fields of a certificate, in DER including tag and length.
 pub struct Certificate<'a> {
-    /// It has neither a version nor extensions.
+    /// Whether the certificate has neither a version field nor extensions.
     pub is_version_1: bool,
     /// The part that the signature covers.
     pub signed: &'a [u8],
     pub signature_algorithm: &'a [u8],
-    /// The bits alone.
+    /// The signature bits, without tag and length.
     pub signature: &'a [u8],
     pub issuer: &'a [u8],
     pub subject: &'a [u8],
@@ -59,7 +59,7 @@ impl<'a> Certificate<'a> {
         self.not_after_s < UnixTime::now().as_secs()
     }
 
-    /// Whether it may sign others.
+    /// Returns whether this certificate may sign other certificates.
     pub fn is_authority(&self) -> bool {
         let flag = || {
             let constraints = values_of(elements(self.extensions?)?, BASIC_CONSTRAINTS).next()?;
@@ -69,12 +69,12 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// What INFO says of a certificate.
+/// The certificate details that INFO reports.
 #[derive(Clone, Debug)]
 pub struct Summary {
-    /// In hexadecimal.
+    /// The serial number in hexadecimal.
     pub serial: String,
-    /// Unix time.
+    /// The expiry as Unix time.
     pub not_after_s: u64,
 }
 
@@ -88,7 +88,7 @@ impl Summary {
     }
 }
 
-/// The first common name of a certificate's subject.
+/// Returns the first common name in a certificate's subject.
 pub fn common_name(der: &[u8]) -> Option<&[u8]> {
     let attributes = elements(Certificate::parse(der)?.subject)?.into_iter().filter_map(elements).flatten().collect();
     let name = AnyRef::from_der(values_of(attributes, COMMON_NAME).next()?).ok()?;
@@ -96,25 +96,26 @@ pub fn common_name(der: &[u8]) -> Option<&[u8]> {
     is_text.then_some(name.value())
 }
 
-/// The URIs among a certificate's subject alternative names.
+/// Returns the URIs among a certificate's subject alternative names.
 pub fn uri_names(der: &[u8]) -> Vec<Vec<u8>> {
     let der = CertificateDer::from(der);
     let certificate = webpki::EndEntityCert::try_from(&der);
     certificate.iter().flat_map(|certificate| certificate.valid_uri_names()).map(Vec::from).collect()
 }
 
-/// A DER value without its tag and length.
+/// Returns a DER value without its tag and length.
 pub fn content(der: &[u8]) -> Option<&[u8]> {
     AnyRef::from_der(der).ok().map(AnyRef::value)
 }
 
-/// The elements of a SEQUENCE or SET.
+/// Returns the elements of a SEQUENCE or SET.
 pub fn elements(der: &[u8]) -> Option<Vec<&[u8]>> {
     let mut reader = SliceReader::new(content(der)?).ok()?;
     std::iter::from_fn(|| (!reader.is_finished()).then(|| reader.tlv_bytes().ok())).collect()
 }
 
-/// Of a SEQUENCE that begins with an object identifier: that in dotted form, and the last element.
+/// Parses a SEQUENCE that begins with an object identifier. Returns the identifier in dotted form, and the last
+/// element.
 pub fn identified(der: &[u8]) -> Option<(String, &[u8])> {
     let elements = elements(der)?;
     let id: ObjectIdentifier = Decode::from_der(elements.first()?).ok()?;

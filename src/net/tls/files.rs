@@ -1,4 +1,4 @@
-//! Certificates and private keys from PEM files.
+//! Loads certificates and private keys from PEM files.
 
 use std::ffi::OsStr;
 use std::fmt::Display;
@@ -18,9 +18,9 @@ use rustls::sign::CertifiedKey;
 
 use super::certificate::{Certificate, Summary, content, elements, identified};
 
-/// Many times the bundle of all public authorities.
+/// The file size limit, many times the size of the bundle of all public authorities.
 const MAX_FILE_BYTES: u64 = 4 << 20;
-/// Some seconds of work.
+/// Limits key derivation to a few seconds of work.
 const MAX_PBKDF2_ITERATIONS: u32 = 10_000_000;
 
 const ENCRYPTED_LABEL: &str = "ENCRYPTED PRIVATE KEY-----";
@@ -38,14 +38,14 @@ const AES_128_CBC: &str = "2.16.840.1.101.3.4.1.2";
 const AES_192_CBC: &str = "2.16.840.1.101.3.4.1.22";
 const AES_256_CBC: &str = "2.16.840.1.101.3.4.1.42";
 
-/// Where a certificate chain and its private key are.
+/// The files of a certificate chain and its private key.
 pub struct Identity<'a> {
     pub cert_file: &'a OsStr,
     pub key_file: &'a OsStr,
     pub passphrase: &'a [u8],
 }
 
-/// Reads files, and keeps a digest of all that it has read.
+/// Reads files and keeps a digest of all their contents.
 pub struct Files(digest::Context);
 
 impl Files {
@@ -71,7 +71,7 @@ impl Files {
         Ok((CertifiedKey::new(chain, key), summary))
     }
 
-    /// The certificates of a file and of a directory; either name may be empty.
+    /// Loads the CA certificates from a file and a directory. Either name may be empty.
     pub fn authorities(&mut self, file: &OsStr, dir: &OsStr) -> Result<Vec<CertificateDer<'static>>, String> {
         let mut paths = if dir.is_empty() { Vec::new() } else { hashed_files(Path::new(dir))? };
         paths.extend((!file.is_empty()).then(|| file.into()));
@@ -91,7 +91,7 @@ impl Files {
     }
 
     fn read(&mut self, path: &Path) -> Result<String, String> {
-        // A pipe or a terminal could block for ever, and with it every later change of configuration or role.
+        // A pipe or a terminal could block forever, which would also block every later configuration or role change.
         if !fs::metadata(path).map_err(|error| failed(path, error))?.is_file() {
             return Err(failed(path, "it is not a regular file"));
         }
@@ -109,7 +109,7 @@ fn failed(path: &Path, reason: impl Display) -> String {
     format!("Failed to load '{}': {reason}", path.display())
 }
 
-/// The files with names like `5ed36f99.0`. OpenSSL trusts no others in a directory.
+/// Returns the files with names like `5ed36f99.0`. OpenSSL trusts only these in a CA directory.
 fn hashed_files(dir: &Path) -> Result<Vec<PathBuf>, String> {
     let is_hashed = |(hash, number): (&str, &str)| {
         hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok() && number.parse::<u32>().is_ok()
@@ -117,7 +117,7 @@ fn hashed_files(dir: &Path) -> Result<Vec<PathBuf>, String> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).map_err(|error| failed(dir, error))? {
         let entry = entry.map_err(|error| failed(dir, error))?;
-        // A link stays behind when its certificate is removed.
+        // Removing a certificate leaves a dangling link.
         if entry.file_name().to_string_lossy().split_once('.').is_some_and(is_hashed) && entry.path().exists() {
             paths.push(entry.path());
         }

@@ -1,9 +1,10 @@
-//! TLS 1.2 and 1.3 by rustls, as a [`Transport`] for accepted connections and outgoing links.
+//! TLS 1.2 and 1.3 with rustls, as a [`Transport`] for accepted connections and outgoing links.
 //!
-//! Guarantees
-//! - a [`Context`] is immutable: new settings or files make a new one, and open connections keep the one that they began with
-//! - a session is resumed only by the context that verified its peer
-//! - a setting that rustls cannot follow is an error with the reason
+//! Invariants
+//! - A [`Context`] is immutable. Changed settings or files create a new context, and open connections keep their
+//!   original one.
+//! - A session is resumed only by the context that verified its peer.
+//! - A setting that rustls cannot honour produces an error with the reason.
 
 mod algorithms;
 mod certificate;
@@ -33,7 +34,7 @@ pub use resumption::Sessions;
 use stream::Stream;
 use verify::Verifier;
 
-/// Failures that are logged as warnings in one second. Anybody who reaches a port can cause them.
+/// The limit on failures logged as warnings per second. Any peer that can reach a port can cause them.
 const WARNINGS_A_SECOND: u32 = 10;
 
 /// Whether clients have to present a certificate.
@@ -44,10 +45,10 @@ pub enum ClientAuth {
     Required,
 }
 
-/// The `tls-*` directives. An empty text is one that is not set.
+/// The `tls-*` directives. An empty string means unset.
 pub struct Settings<'a> {
     pub server: Identity<'a>,
-    /// For outgoing links, if it is not the server's.
+    /// The identity for outgoing links, if it differs from the server's.
     pub client: Option<Identity<'a>>,
     pub ca_file: &'a OsStr,
     pub ca_dir: &'a OsStr,
@@ -68,13 +69,13 @@ pub struct Certificates {
     pub authority: Option<Summary>,
 }
 
-/// Settings with their files loaded. Clones are cheap, and only they are equal.
+/// TLS settings with their files loaded. Cloning is cheap, and a context is equal only to its clones.
 #[derive(Clone)]
 pub struct Context(Arc<Loaded>);
 
 struct Loaded {
     server: Arc<ServerConfig>,
-    /// For the cluster bus, whose only authentication is the certificate.
+    /// The server configuration for the cluster bus, whose only authentication is the certificate.
     bus: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     certificates: Certificates,
@@ -82,7 +83,7 @@ struct Loaded {
 }
 
 impl Context {
-    /// Reads the files, which may block. The error is for the operator.
+    /// Loads the files, which may block. The error message is meant for the operator.
     pub fn load(settings: &Settings<'_>) -> Result<Context, String> {
         let versions = algorithms::versions(settings.protocols)?;
         let provider = Arc::new(algorithms::provider(settings.ciphers, settings.ciphersuites)?);
@@ -112,7 +113,7 @@ impl Context {
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client_key)));
-        // Links are few and last long.
+        // Links are few and long-lived.
         client.resumption = Resumption::disabled();
 
         Ok(Context(Arc::new(Loaded {
@@ -124,12 +125,12 @@ impl Context {
         })))
     }
 
-    /// The transport of an accepted client.
+    /// Returns the transport for an accepted client.
     pub fn accept(&self) -> io::Result<Box<dyn Transport>> {
         accept_with(&self.0.server)
     }
 
-    /// TLS over the blocking stream of an accepted client. The first read makes the handshake.
+    /// Wraps the blocking stream of an accepted client in TLS. The first read performs the handshake.
     pub fn accept_blocking<S: io::Read + io::Write>(
         &self,
         stream: S,
@@ -138,12 +139,12 @@ impl Context {
         Ok(rustls::StreamOwned::new(connection, stream))
     }
 
-    /// The transport of an accepted node, which needs a certificate whatever `tls-auth-clients` says.
+    /// Returns the transport for an accepted node, which must present a certificate regardless of `tls-auth-clients`.
     pub fn accept_node(&self) -> io::Result<Box<dyn Transport>> {
         accept_with(&self.0.bus)
     }
 
-    /// The transport of a link to `host`.
+    /// Returns the transport for a link to `host`.
     pub fn connect(&self, host: &str) -> io::Result<Box<dyn Transport>> {
         Ok(Box::new(Stream::new(client_connection(&self.0.client, host)?.into())))
     }
@@ -152,13 +153,13 @@ impl Context {
         &self.0.certificates
     }
 
-    /// Whether both were loaded from files with the same contents.
+    /// Returns whether both contexts were loaded from files with the same contents.
     pub fn has_same_files(&self, other: &Context) -> bool {
         self.0.files_digest.as_ref() == other.0.files_digest.as_ref()
     }
 }
 
-/// TLS for a blocking client, which trusts a node as other nodes do and may have no certificate itself.
+/// TLS for a blocking client. It verifies a node the same way that other nodes do, and its own certificate is optional.
 #[derive(Clone)]
 pub struct Connector(Arc<ClientConfig>);
 
@@ -206,18 +207,18 @@ impl fmt::Debug for Context {
     }
 }
 
-/// Whether the first bytes of a connection are a handshake record with a ClientHello.
+/// Returns whether the first bytes of a connection are a handshake record with a ClientHello.
 #[inline]
 pub fn is_client_hello(bytes: &[u8]) -> bool {
     matches!(bytes, [22, 3, _, _, _, 1, ..])
 }
 
-/// Whether a connection has ended by a failure of TLS, and not of the network.
+/// Returns whether `error` is a TLS failure rather than a network failure.
 pub fn is_failure(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
 }
 
-/// Logs why TLS with a peer has failed; beyond [`WARNINGS_A_SECOND`], at the level `verbose`.
+/// Logs a TLS failure with a peer. Failures beyond [`WARNINGS_PER_SECOND`] are logged at level `verbose`.
 pub fn log_failure(peer: Option<SocketAddr>, reason: impl fmt::Display) {
     /// The current second, and the failures in it.
     static RECENT: Mutex<(u64, u32)> = Mutex::new((0, 0));

@@ -1,4 +1,5 @@
-//! Session resumption: tickets, and a cache for TLS 1.2 clients that take none. All cores share both, as a client may return to any of them.
+//! TLS session resumption: tickets, and a cache for TLS 1.2 clients without ticket support. All shards share both,
+//! because a client may reconnect to any shard.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -12,12 +13,13 @@ use crate::base::clock;
 
 /// The size of a cache that is configured without a limit.
 const MAX_SESSIONS: usize = 1 << 20;
-/// Larger sessions are not resumed. One holds all certificates that its client has sent, needed or not, up to 64 KiB.
+/// Larger sessions are not resumed. A session holds every certificate that its client sent, needed or not, up to 64
+/// KiB.
 const MAX_SESSION_BYTES: usize = 8 << 10;
 
 #[derive(Clone, Copy)]
 pub struct Sessions {
-    /// 0 is as many as may be.
+    /// The cache capacity in sessions. 0 means [`MAX_SESSIONS`].
     pub cache_size: usize,
     pub timeout_s: u32,
 }
@@ -36,7 +38,8 @@ pub fn configure(server: &mut ServerConfig, sessions: Option<Sessions>) -> Resul
     Ok(())
 }
 
-/// rustls's own ticketer and cache have no timeout, and the cache allocates its whole size at once.
+/// A ticketer and session cache with a timeout. Those of rustls have none, and its cache allocates its full size up
+/// front.
 struct Store {
     ticketer: Arc<dyn ProducesTickets>,
     cache: Mutex<Cache>,
@@ -62,7 +65,7 @@ impl Store {
     }
 }
 
-/// The session in what [`Store::with_deadline`] has made.
+/// Returns the session from the output of [`Store::with_deadline`], unless it has expired.
 fn unless_expired(stored: &[u8]) -> Option<Vec<u8>> {
     let (deadline_ms, session) = stored.split_first_chunk()?;
     (clock::unix_ms() < u64::from_le_bytes(*deadline_ms)).then(|| session.to_vec())
@@ -118,7 +121,7 @@ impl StoresServerSessions for Store {
     }
 }
 
-/// Without the sessions, which hold secrets.
+/// Omits the sessions, which hold secrets.
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store").finish_non_exhaustive()

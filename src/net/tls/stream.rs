@@ -1,4 +1,5 @@
-//! One TLS connection. Between two calls rustls holds only incomplete input: a record (18 KiB) or a handshake message (64 KiB).
+//! The TLS state of one connection. Between calls, rustls buffers only incomplete input: a record (18 KiB) or a
+//! handshake message (64 KiB).
 
 use std::io::{self, BufRead, IoSlice, Write};
 
@@ -9,13 +10,13 @@ use crate::runtime::{Progress, Transport};
 
 pub struct Stream {
     connection: Connection,
-    /// Why output could not be encrypted. The peer has been told to close, and the next receive fails with this.
+    /// The error from a failed encryption. A close notification has been sent, and the next receive returns this error.
     send_error: Option<io::Error>,
 }
 
 impl Stream {
     pub fn new(mut connection: Connection) -> Stream {
-        // The caller bounds each send, and its records are taken out at once.
+        // The caller bounds each send, and the records are drained immediately.
         connection.set_buffer_limit(None);
         Stream { connection, send_error: None }
     }
@@ -46,7 +47,8 @@ impl Stream {
         Ok(if self.connection.is_handshaking() { Progress::Handshake } else { Progress::Open })
     }
 
-    /// Each resumption yields a new ticket, with which a client could otherwise outlast its certificate.
+    /// Rejects a resumed session whose certificate has expired. Each resumption issues a new ticket, so a client could
+    /// otherwise outlive its certificate.
     fn check_resumed(&mut self) -> io::Result<()> {
         if self.connection.handshake_kind() == Some(HandshakeKind::Resumed)
             && let Some(certificate) = self.peer_certificate().and_then(Certificate::parse)
@@ -57,11 +59,11 @@ impl Stream {
         Ok(())
     }
 
-    /// The error that ends the connection, with what an operator can do about it.
+    /// Converts a fatal TLS error, adding a hint for the operator.
     fn fail(&mut self, error: Error) -> io::Error {
         let hint = match error {
             Error::InvalidMessage(InvalidMessage::InvalidContentType) if self.connection.is_handshaking() => {
-                // The peer would take the alert for a reply.
+                // Discard the alert, which the peer would mistake for a reply.
                 self.take_records(&mut Vec::new());
                 match self.connection {
                     Connection::Server(_) => " (plain text on a TLS port: turn TLS on in the client, or use 'port')",

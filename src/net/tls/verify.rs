@@ -1,8 +1,10 @@
-//! Which peers are trusted: those whose certificate chain leads to a configured authority. As in Redis, host names are not compared.
+//! Verifies peer certificates. A peer is trusted if its chain leads to a configured authority. As in Redis, host names
+//! are not checked.
 //!
-//! rustls verifies the chain, except for two kinds of certificates that it rejects and that are common with Redis:
-//! - a self-signed one that is itself among the trusted certificates (`openssl req -x509`)
-//! - one of X.509 version 1 (`openssl x509 -req` before OpenSSL 3.2), if an authority without name constraints has signed it directly
+//! rustls verifies the chain, except for two kinds of certificates that it rejects but that are common with Redis:
+//! - a self-signed certificate that is itself among the trusted certificates (`openssl req -x509`)
+//! - an X.509 version 1 certificate (`openssl x509 -req` before OpenSSL 3.2) signed directly by an authority without
+//!   name constraints
 
 use std::sync::Arc;
 
@@ -25,10 +27,10 @@ type Signed = Result<HandshakeSignatureValid, Error>;
 #[derive(Debug)]
 pub struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
-    /// Those of them that may sign others, and their public keys in the same order.
+    /// The trusted certificates that may sign others. `root_keys` holds their public keys in the same order.
     roots: Arc<RootCertStore>,
     root_keys: Vec<Vec<u8>>,
-    /// `None` without roots.
+    /// The verifier for client certificate chains, or `None` if there are no roots.
     client_chains: Option<Arc<dyn ClientCertVerifier>>,
     client_auth: ClientAuth,
     algorithms: WebPkiSupportedAlgorithms,
@@ -44,7 +46,7 @@ impl Verifier {
         let (mut roots, mut root_keys) = (RootCertStore::empty(), Vec::new());
         for der in &trusted {
             let certificate = Certificate::parse(der).ok_or(INVALID)?;
-            // rustls checks neither for a root.
+            // rustls checks neither condition for a root.
             if certificate.is_authority() && !certificate.has_expired() {
                 roots.add(der.clone()).map_err(|error| format!("{INVALID}: {error}"))?;
                 root_keys.push(certificate.public_key.to_vec());
@@ -57,7 +59,7 @@ impl Verifier {
         Ok(Verifier { trusted, roots, root_keys, client_chains, client_auth, algorithms })
     }
 
-    /// The verdict on a certificate of the two special kinds; `None` for any other.
+    /// Verifies a pinned self-signed certificate or a version 1 certificate. Returns `None` for any other kind.
     fn verify_directly(&self, der: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
         let certificate = Certificate::parse(der)?;
         let is_pinned = certificate.issuer == certificate.subject && self.trusted.iter().any(|own| own == der);
@@ -125,7 +127,7 @@ impl ClientCertVerifier for Verifier {
         self.client_auth == ClientAuth::Required
     }
 
-    /// None, as in Redis: the names of a whole directory of authorities would be most of a handshake.
+    /// Sends no hints, as in Redis. The names from a whole CA directory would make up most of a handshake.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
