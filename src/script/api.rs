@@ -1,4 +1,4 @@
-//! The table `redis`, also named `server`.
+//! The Lua `redis` table, also available as `server`.
 
 use sha1::{Digest, Sha1};
 
@@ -9,12 +9,12 @@ use super::registry::hex;
 use crate::commands::identity::REDIS_VERSION;
 use crate::resp::Proto;
 
-/// The rest of a longer message of `redis.log` is left out.
+/// Longer `redis.log` messages are truncated.
 const MAX_LOG_BYTES: usize = 64 << 10;
-/// Hashed between two looks at the budget.
+/// The number of bytes hashed between budget checks.
 const HASH_CHUNK_BYTES: usize = 64 << 10;
 
-/// Pushes the table as code of this kind sees it.
+/// Pushes the `redis` table for the given kind of code.
 pub unsafe fn push_table(l: State, kind: Kind) {
     let set_numbers = |numbers: &[(&CStr, u32)]| {
         for (name, number) in numbers {
@@ -41,7 +41,7 @@ pub unsafe fn push_table(l: State, kind: Kind) {
     }
 }
 
-/// Hands the arguments to the host and pushes its reply; whether that is no error.
+/// Passes the arguments to the host and pushes its reply. Returns false if the reply is an error.
 #[inline]
 unsafe fn ask_host(l: State, why: Suspension) -> bool {
     let context = current();
@@ -91,7 +91,7 @@ unsafe extern "C-unwind" fn sha1hex(l: State) -> c_int {
     1
 }
 
-/// The only argument, if it is a string; else pushes an error.
+/// Returns the only argument if it is a string. Otherwise pushes an error.
 unsafe fn only_string<'a>(l: State) -> Option<&'a [u8]> {
     if lua_gettop(l) == 1 && lua_type(l, 1) == LUA_TSTRING {
         return to_bytes(l, 1);

@@ -1,4 +1,4 @@
-//! The subcommands of SCRIPT and FUNCTION that concern no running script. Each takes effect wholly or not at all.
+//! The SCRIPT and FUNCTION subcommands that do not involve a running script. Each one is atomic.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,13 +12,13 @@ use crate::rdb::{self, Compression, RestoreError};
 use crate::resp::{Args, Writer};
 use crate::types::glob::{self, Case};
 
-/// For the code of a library, as in Redis.
+/// The time limit for running a library's top-level code, as in Redis.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
-/// For all libraries of a payload together.
+/// The total time limit for all libraries in a FUNCTION RESTORE payload.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Engine {
-    /// SCRIPT LOAD, EXISTS, FLUSH, SHOW and DEBUG, with their arity checked.
+    /// Runs SCRIPT LOAD, EXISTS, FLUSH, SHOW or DEBUG. The caller has checked the arity.
     pub fn script_command(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
         match &args.get(1).to_ascii_lowercase()[..] {
             b"load" => {
@@ -46,8 +46,8 @@ impl Engine {
         Ok(())
     }
 
-    /// FUNCTION LOAD, DELETE, LIST, DUMP, RESTORE and FLUSH, with their arity checked. Of those that write, only one may run
-    /// at a time in a node.
+    /// Runs FUNCTION LOAD, DELETE, LIST, DUMP, RESTORE or FLUSH. The caller has checked the arity. Only one writing
+    /// subcommand may run at a time on a node.
     pub fn function_command(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
         match &args.get(1).to_ascii_lowercase()[..] {
             b"list" => return list(&self.registry.libraries(), args, out),

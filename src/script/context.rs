@@ -1,6 +1,7 @@
-//! What the host and the script's side of a run share, and the switch from the script to the host.
+//! The state that the host and the script side of a run share, and the switch from the script to the host.
 //!
-//! Whatever a run owns is here and not on its native stack, so that the stack can be abandoned at any suspension.
+//! Everything that a run owns lives here rather than on its native stack, so the stack can be abandoned at any
+//! suspension.
 
 use std::cell::{Cell, RefCell, UnsafeCell};
 use std::ptr;
@@ -14,25 +15,26 @@ use super::register::Registered;
 use super::vm::{Reference, Vm};
 use crate::resp::{Out, Proto, Span};
 
-/// Instructions between two ticks.
+/// The number of Lua instructions between two ticks.
 const TICK_INSTRUCTIONS: usize = 10_000;
-/// One instruction can take time in proportion to the heap (a comparison of strings): ticks come closer as that grows.
+/// The shortest tick interval. One instruction, such as a string comparison, can take time proportional to the heap
+/// size, so ticks become more frequent as the heap grows.
 const MIN_TICK_INSTRUCTIONS: usize = 200;
 const TICK_SCALE_BYTES: usize = 1 << 20;
-/// What one round of a loop in a library function counts as: see [`charge`].
+/// The cost, for [`charge`], of one loop iteration in a library function.
 pub const STEP: usize = 64;
 
 thread_local! {
-    /// The context of the run that executes now.
+    /// The context of the run that is currently executing.
     pub static CURRENT: Cell<*const Context> = const { Cell::new(ptr::null()) };
 }
 
-/// Why a run returns to the host before its end.
+/// The reason why a run yields to the host before it ends.
 pub enum Suspension {
     Call,
     Check,
     Tick,
-    /// It is not to be resumed.
+    /// The run must not be resumed.
     OutOfMemory,
 }
 
@@ -41,11 +43,11 @@ pub enum Kind {
     #[default]
     Script,
     Function,
-    /// The code of a library, which registers its functions.
+    /// The top-level code of a library, which registers its functions.
     Library,
 }
 
-/// What starts anew with each run.
+/// The state that is reset for each run.
 #[derive(Default)]
 pub struct Settings {
     pub kind: Kind,
@@ -53,9 +55,9 @@ pub struct Settings {
     pub function: c_int,
     pub client_proto: Proto,
     pub most_reply_bytes: usize,
-    /// `redis.setresp`.
+    /// The protocol chosen with `redis.setresp`.
     pub proto: Cell<Proto>,
-    /// `redis.set_repl`.
+    /// Whether commands are replicated, as chosen with `redis.set_repl`.
     pub replicates: Cell<bool>,
     /// The state of `math.random`.
     pub random: Cell<u64>,
@@ -64,17 +66,17 @@ pub struct Settings {
 
 #[derive(Default)]
 pub struct Buffers {
-    /// The arguments of a call; afterwards its reply, if that has to be put together.
+    /// The arguments of a call. Afterwards it holds the reply, if that must be made contiguous.
     pub words: Vec<u8>,
     pub spans: Vec<Span>,
-    /// The reply of a call; at the end that of the script.
+    /// The reply to a call, and finally the script's own reply.
     pub reply: Out,
 }
 
 /// An error that no `pcall` has caught.
 pub struct Failure {
     pub message: Vec<u8>,
-    /// `source:line`.
+    /// The position as `source:line`.
     pub position: Option<Vec<u8>>,
     pub from_call: bool,
 }
@@ -82,9 +84,9 @@ pub struct Failure {
 pub struct Context {
     pub vm: Rc<Vm>,
     pub thread: State,
-    /// Holds `thread`.
+    /// The registry reference that keeps `thread` alive.
     pub anchor: Reference,
-    /// Hold `KEYS` and `ARGV`.
+    /// The registry references that hold `KEYS` and `ARGV`.
     pub arguments: [Reference; 2],
     pub settings: Settings,
     /// The address on the native stack below which no recursion may begin or go deeper.
@@ -92,14 +94,14 @@ pub struct Context {
     pub yielder: Cell<*const Yielder<(), Suspension>>,
     /// `thread`, or the Lua coroutine in which the run was suspended.
     pub suspended_in: Cell<State>,
-    /// The host's after a call or the end, else the script's.
+    /// The host may access these after a call and after the run ends. Otherwise they belong to the script.
     pub buffers: UnsafeCell<Buffers>,
     pub failure: Cell<Option<Failure>>,
-    /// What a library has registered so far.
+    /// The functions that a library has registered so far.
     pub registered: RefCell<Registered>,
 }
 
-/// The context of the caller, which is part of a run.
+/// Returns the context of the current run. The caller must be executing inside a run.
 #[inline]
 pub unsafe fn current<'a>() -> &'a Context {
     &*CURRENT.get()
@@ -115,7 +117,7 @@ impl Context {
         }
     }
 
-    /// Makes the globals `KEYS` and `ARGV` this run's.
+    /// Sets the globals `KEYS` and `ARGV` to this run's tables.
     unsafe fn publish_arguments(&self, l: State) {
         for (name, table) in [Slot::Keys, Slot::Argv].into_iter().zip(&self.arguments) {
             name.push(l);
@@ -132,7 +134,8 @@ impl Context {
     }
 }
 
-/// Counts work that executes no Lua instructions, in bytes handled. May suspend; needs two free stack slots.
+/// Charges the budget for work that executes no Lua instructions, measured in bytes. May suspend the run, and needs two
+/// free stack slots.
 #[inline]
 pub unsafe fn charge(l: State, bytes: usize) {
     if current().vm.heap.spend(bytes) {
@@ -140,15 +143,15 @@ pub unsafe fn charge(l: State, bytes: usize) {
     }
 }
 
-/// Whether the native stack has room for a recursion. A depth limit alone is not enough: the handler of an `xpcall` runs on
-/// top of the frames that raised the error, and can start the next recursion there.
+/// Returns whether the native stack has room for a recursion. A depth limit alone is not enough: an `xpcall` handler
+/// runs on top of the frames that raised the error, and can start another recursion there.
 #[inline]
 pub unsafe fn may_recurse() -> bool {
     let marker = 0u8;
     (&raw const marker).addr() > current().recursion_floor
 }
 
-/// Enforces the memory limit and lets the host look at the clock.
+/// Enforces the memory limit, and yields so that the host can check the time.
 #[cold]
 pub unsafe fn checkpoint(l: State) {
     let context = current();
@@ -162,7 +165,7 @@ pub unsafe fn checkpoint(l: State) {
 
 #[inline]
 pub unsafe fn schedule_checkpoint(l: State, heap: &Heap) {
-    // The hook raises no error of its own: Lua would run the handler of an `xpcall` with hooks switched off.
+    // The hook must not raise errors, because Lua would run an `xpcall` handler with hooks disabled.
     unsafe extern "C-unwind" fn hook(l: State, _: *mut lua_Debug) {
         checkpoint(l);
     }

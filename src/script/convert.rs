@@ -1,4 +1,4 @@
-//! Lua values to and from RESP, as Redis's "Lua API reference" describes it under "Data type conversion".
+//! Converts Lua values to and from RESP, as described under "Data type conversion" in Redis's "Lua API reference".
 
 use super::context::{Buffers, Context, STEP, charge, may_recurse};
 use super::libs::truncate;
@@ -8,26 +8,26 @@ use crate::resp::{DoubleText, Proto, Span, Writer};
 use crate::types::numbers::{parse_i64, whole};
 
 pub const REPLY_TOO_LARGE: &[u8] = b"ERR The reply of the script is too large";
-/// Stack slots that one level of a reply needs, those of a checkpoint included.
+/// The Lua stack slots needed per nesting level of a reply, including those for a checkpoint.
 const LEVEL_SLOTS: c_int = 8;
-/// Offsets of arguments have 32 bits.
+/// The size limit of a command, because argument offsets have 32 bits.
 const MAX_CALL_BYTES: usize = i32::MAX as usize;
 
-/// Moves the whole stack into the context's buffers as a command; else the text of an error.
+/// Moves all stack values into the context's buffers as a command. Returns an error message on failure.
 #[inline]
 pub unsafe fn take_command(l: State, context: &Context) -> Result<(), &'static str> {
     let Buffers { words, spans, reply } = &mut *context.buffers.get();
     words.clear();
     spans.clear();
     reply.clear();
-    let most_bytes = context.vm.heap.limit().min(MAX_CALL_BYTES);
+    let max_bytes = context.vm.heap.limit().min(MAX_CALL_BYTES);
     for index in 1..lua_gettop(l) + 1 {
         let start = words.len();
         if lua_type(l, index) == LUA_TNUMBER {
             write_number(words, lua_tonumber(l, index));
         } else {
             let word = to_bytes(l, index).ok_or("Lua redis lib command arguments must be strings or integers")?;
-            if start + word.len() > most_bytes {
+            if start + word.len() > max_bytes {
                 return Err("The arguments of the command exceed the memory limit of the Lua interpreter");
             }
             words.extend_from_slice(word);
@@ -39,8 +39,8 @@ pub unsafe fn take_command(l: State, context: &Context) -> Result<(), &'static s
     if spans.is_empty() { Err("Please specify at least one argument for this redis lib call") } else { Ok(()) }
 }
 
-/// Writes a number as an argument of a command, as Redis 7.2 and later do: an integer in full, minus zero as `0`, and any other
-/// number with the fewest digits that identify it.
+/// Writes a number as an argument of a command, as Redis 7.2 and later do: an integer in full, minus zero as `0`, and
+/// any other number with the fewest digits that identify it.
 #[inline]
 fn write_number(out: &mut Vec<u8>, number: f64) {
     match whole(number) {
@@ -50,7 +50,7 @@ fn write_number(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// The host's reply to a call, in one piece.
+/// Returns the host's reply to a call as one contiguous slice.
 #[inline]
 pub unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
     let Buffers { words, reply, .. } = &mut *context.buffers.get();
@@ -79,7 +79,7 @@ pub unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
     words
 }
 
-/// Takes one value off `input` and pushes it.
+/// Parses one RESP value from `input` and pushes it.
 pub unsafe fn push_reply(l: State, input: &mut &[u8]) {
     let line_end = input.iter().position(|byte| *byte == b'\r').unwrap_or(input.len());
     let [kind, line @ ..] = take_line(l, input, line_end) else { malformed(l) };
@@ -147,7 +147,7 @@ unsafe fn check_nesting(l: State) {
     }
 }
 
-/// Takes `len` bytes and a line end off `input`.
+/// Consumes `len` bytes and a CRLF from `input`.
 #[inline]
 unsafe fn take_line<'a>(l: State, input: &mut &'a [u8], len: usize) -> &'a [u8] {
     let Some((line, [_, _, rest @ ..])) = input.split_at_checked(len) else { malformed(l) };
@@ -160,7 +160,7 @@ unsafe fn malformed(l: State) -> ! {
     raise_error(l, "The reply of the command cannot be converted to a Lua value")
 }
 
-/// Pushes the error table for `CODE message`. A single word is a message.
+/// Pushes the error table for `CODE message`. A single word is treated as a message with the code `ERR`.
 pub unsafe fn push_coded_error(l: State, text: &[u8]) {
     let text = c_string(text);
     match text.iter().position(|byte| *byte == b' ') {
@@ -189,18 +189,19 @@ unsafe fn push_error_parts(l: State, code: &[u8], mut message: &[u8]) {
     });
 }
 
-/// Whether the error table at the absolute index `table` came from a command. May push a value.
+/// Returns whether the error table at the absolute index `table` came from a command, and so is already counted in the
+/// error statistics. May push a value.
 pub unsafe fn is_counted(l: State, table: c_int) -> bool {
     Slot::Counted.field(l, table, LUA_TBOOLEAN) && lua_toboolean(l, -1) != 0
 }
 
-/// Pops the script's result and makes it the reply. Calls no metamethods.
+/// Pops the script's result and writes it as the reply. Calls no metamethods.
 #[inline]
 pub unsafe fn write_result(l: State, context: &Context) {
     let reply = &mut (*context.buffers.get()).reply;
     reply.clear();
-    let most_bytes = context.settings.most_reply_bytes.min(context.vm.heap.limit());
-    let mut encoder = Encoder { l, context, out: Writer::new(reply, context.settings.client_proto).up_to(most_bytes) };
+    let max_bytes = context.settings.most_reply_bytes.min(context.vm.heap.limit());
+    let mut encoder = Encoder { l, context, out: Writer::new(reply, context.settings.client_proto).up_to(max_bytes) };
     if encoder.value().is_none() {
         context.settings.failed_in_call.set(false);
         encoder.out.out().clear();
@@ -208,7 +209,7 @@ pub unsafe fn write_result(l: State, context: &Context) {
     }
 }
 
-/// Its methods return `None` when the reply has become too large.
+/// Writes Lua values as RESP. Its methods return `None` if the reply becomes too large.
 struct Encoder<'a> {
     l: State,
     context: &'a Context,
@@ -270,7 +271,7 @@ impl<'a> Encoder<'a> {
         Some(())
     }
 
-    /// Writes a table such as `{ok = ...}`; whether it is one.
+    /// Writes a tagged table such as `{ok = ...}`. Returns false if the table is not tagged.
     #[inline(never)]
     unsafe fn tagged_scalar(&mut self, table: c_int) -> Option<bool> {
         let (l, resp3) = (self.l, self.out.proto() == Proto::Resp3);

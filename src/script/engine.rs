@@ -1,4 +1,4 @@
-//! One core's interpreter, and its compiled copies of what the registry holds.
+//! The Lua interpreter of one shard, with compiled copies of the registry's scripts and libraries.
 
 use std::ffi::c_int;
 use std::rc::Rc;
@@ -24,20 +24,23 @@ use crate::types::dice::Dice;
 pub const NO_SCRIPT: Error = Error::text("NOSCRIPT No matching script. Please use EVAL.");
 const NO_FUNCTION: Error = Error::text("ERR Function not found");
 
-/// For a library that was accepted before, by another core or node: a busy machine must not make it fail.
+/// The time limit for a library that another shard or node has already accepted. It is generous so that a busy machine
+/// does not cause a failure.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Evicted scripts that may stay compiled until the next [`Engine::tend`], beyond the share that [`SWEEP_DIVISOR`] allows.
+/// The number of evicted scripts that may stay compiled until the next [`Engine::maintain`], in addition to the
+/// fraction that [`SWEEP_DIVISOR`] allows.
 const MAX_STALE_SCRIPTS: u64 = 64;
-/// A cache is swept when the removals exceed this fraction of its entries, which makes the work per removal constant.
+/// A cache is swept when removals exceed 1/`SWEEP_DIVISOR` of its entries, which keeps the work per removal constant.
 const SWEEP_DIVISOR: u64 = 64;
-/// The collector's work in one [`Engine::tend`], as the allocation that would cause it.
+/// The garbage collection work per [`Engine::maintain`], expressed as kilobytes of allocation.
 const TEND_COLLECT_KB: c_int = 256;
-/// The cycle that is under way keeps what it has marked already.
+/// The collector cycles needed to free all garbage. The cycle in progress keeps the objects that it has already marked.
 const CYCLES_TO_FREE: u8 = 2;
-/// Compiled scripts are dropped when the heap takes more than this part of the memory limit; the registry keeps their text.
+/// Compiled scripts are dropped when the heap exceeds 1/`CACHE_DIVISOR` of the memory limit. The registry keeps their
+/// source.
 const CACHE_DIVISOR: usize = 2;
 
-/// What names a program.
+/// How a command identifies its program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Body,
@@ -58,23 +61,24 @@ struct CachedFunction {
     checked_at: u64,
 }
 
-/// The interpreter of one core.
+/// The Lua interpreter of one shard.
 pub struct Engine {
     pub(super) registry: Arc<Registry>,
     heap: Rc<Heap>,
-    /// With the Lua state; made on first use.
+    /// The Lua state and its run pool, created on first use.
     pool: Option<Rc<Pool>>,
     by_sha: HashMap<Sha, Cached>,
     by_body: HashMap<Arc<[u8]>, Cached>,
-    /// By their names in lower case.
+    /// Compiled functions, by lower-case name.
     functions: HashMap<Vec<u8>, CachedFunction>,
     lower_case_name: Vec<u8>,
-    /// The registry's counters when the maps were last compared with it.
+    /// The registry's removal counters at the last sweep of the caches.
     removals: u64,
     function_removals: u64,
     /// Seeds `math.random`.
     dice: Dice,
-    /// Cycles of the collector after which no garbage is left, and the heap's size when that was reckoned.
+    /// The collector cycles left until no garbage remains. `maintained_bytes` is the heap size at the last
+    /// [`Engine::maintain`].
     cycles_due: u8,
     tended_bytes: usize,
 }
@@ -97,12 +101,12 @@ impl Engine {
         }
     }
 
-    /// Limits the live data of all scripts of this engine; at least 256 KiB.
+    /// Limits the live data of all scripts in this engine. The minimum is 256 KiB.
     pub fn set_memory_limit(&mut self, bytes: usize) {
         self.heap.set_limit(bytes);
     }
 
-    /// The size of Lua's heap, garbage included.
+    /// Returns the size of the Lua heap, including garbage.
     pub fn memory_bytes(&self) -> usize {
         self.heap.used()
     }
@@ -112,7 +116,7 @@ impl Engine {
         self.by_sha.len() + self.functions.len()
     }
 
-    /// Frees some of what is no longer needed. To be called about ten times a second.
+    /// Incrementally frees stale programs, spare stacks and garbage. Call this about ten times per second.
     pub fn tend(&mut self) {
         let Some(pool) = self.pool.clone() else { return };
         self.drop_removed_scripts(0);
@@ -127,7 +131,7 @@ impl Engine {
         self.tended_bytes = self.heap.used();
     }
 
-    /// The program that the first argument of EVAL, EVALSHA or FCALL stands for; compiled and registered if need be.
+    /// Returns the program for the first argument of EVAL, EVALSHA or FCALL, compiling and registering it if needed.
     pub fn program(&mut self, source: Source, text: &[u8]) -> Result<Program, Error> {
         if self.heap.needs_collection() {
             self.unload_if_full();
@@ -149,7 +153,7 @@ impl Engine {
         self.compile_script(&script.body, |_| script.clone())
     }
 
-    /// Prepares a run whose keys are `args[3..3 + keys]`; the rest are its other arguments.
+    /// Prepares a run whose keys are `args[3..3 + keys]`. The remaining arguments become `ARGV`.
     pub fn start(
         &mut self,
         program: &Program,
@@ -168,7 +172,7 @@ impl Engine {
         Run::start(self.pool()?, program, &Input { args: *args, keys }, settings)
     }
 
-    /// The libraries of a snapshot. The registry is not changed.
+    /// Compiles the libraries from a snapshot, without changing the registry.
     pub fn compile_libraries<'a>(&mut self, codes: impl Iterator<Item = &'a [u8]>) -> Result<Libraries, Error> {
         let mut libraries = Libraries::default();
         for code in codes {
@@ -185,7 +189,8 @@ impl Engine {
         }
     }
 
-    /// Data above the limit that no run holds, as in the variables of a library, would make every later script fail.
+    /// Drops all compiled programs if live data exceeds the limit while no run is active. Such data, for example in
+    /// library variables, would make every later script fail.
     #[cold]
     fn unload_if_full(&mut self) {
         let Some(pool) = self.pool.as_ref().filter(|pool| pool.is_idle()) else { return };
@@ -211,7 +216,7 @@ impl Engine {
         let prefix = "ERR Error compiling script (new function): ";
         let function = self.pool()?.vm.compile(source, c"@user_script", Slot::ScriptEnv, prefix)?;
         let script = register(&self.registry);
-        // SHA-1 has collisions: as in Redis, the body that came first counts.
+        // SHA-1 has collisions. As in Redis, the first body wins.
         if *script.body != *body {
             return self.program(Source::Sha, &script.sha);
         }
@@ -277,13 +282,13 @@ impl Engine {
         self.functions.get(name).map(|cached| cached.program.clone()).ok_or(NO_FUNCTION)
     }
 
-    /// Adds the library with this code to `libraries`, which must not have one of its name.
+    /// Compiles a library and adds it to `libraries`. Fails if its name is taken.
     pub(super) fn add_library(&mut self, libraries: &mut Libraries, code: &[u8], timeout: Duration) -> Outcome {
         let library = self.read_library(code, timeout, |name| libraries.contains(name))?;
         libraries.insert(&[library]).map(drop)
     }
 
-    /// Runs `code` to learn its functions, unless the library's name is taken.
+    /// Runs `code` to discover its functions. Fails if the library's name is taken.
     pub(super) fn read_library(
         &mut self,
         code: &[u8],

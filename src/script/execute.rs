@@ -8,19 +8,19 @@ use super::lua::*;
 use crate::commands::c_string;
 use crate::resp::Args;
 
-/// What stays on the stack of a run's thread.
+/// The Lua stack indexes of the two functions that stay on a run's thread.
 const HANDLER: c_int = 1;
 const BODY: c_int = 2;
-/// Behind the command's name, the script and the number of keys.
+/// The index of the first key, after the command name, the script and the key count.
 const FIRST_KEY: usize = 3;
 
-/// Read only before the first suspension.
+/// The arguments of a run. They are read only before the first suspension.
 pub struct Input<'a> {
     pub args: Args<'a>,
     pub keys: usize,
 }
 
-/// Makes a thread for runs, and keeps it at the registry index `anchor`.
+/// Creates a Lua thread for runs, and stores it at the registry index `anchor`.
 pub unsafe fn new_thread(l: State, anchor: c_int) -> State {
     let thread = lua_newthread(l);
     lua_pushcfunction(l, record_failure);
@@ -30,7 +30,7 @@ pub unsafe fn new_thread(l: State, anchor: c_int) -> State {
     thread
 }
 
-/// The whole run; Lua's status. `input` points to an [`Input`]. Raises nothing.
+/// Executes a whole run and returns Lua's status. `input` points to an [`Input`]. Raises no Lua error.
 #[inline]
 pub unsafe fn run(context: &Context, input: *const ()) -> c_int {
     let l = context.thread;
@@ -57,7 +57,7 @@ unsafe extern "C-unwind" fn body(l: State) -> c_int {
         Kind::Function => ranges.into_iter().for_each(|range| push_list(l, &args, range)),
         Kind::Library => {}
     }
-    // The start ends here; the host's first `resume` continues.
+    // Setup ends here. The host's first `resume` continues from this point.
     context.suspend(l, Suspension::Tick);
     lua_call(l, if kind == Kind::Function { 2 } else { 0 }, 1);
     if kind != Kind::Library {
@@ -74,7 +74,7 @@ unsafe fn push_list(l: State, args: &Args<'_>, range: Range<usize>) {
     }
 }
 
-/// The error handler. Runs no code of the script.
+/// Handles an uncaught error. Runs no script code.
 unsafe extern "C-unwind" fn record_failure(l: State) -> c_int {
     let is_table = lua_type(l, 1) == LUA_TTABLE;
     let from_call = is_table && convert::is_counted(l, 1);
@@ -90,7 +90,7 @@ unsafe extern "C-unwind" fn record_failure(l: State) -> c_int {
     0
 }
 
-/// `source:line` of the innermost Lua code from `level` on. Raises nothing; `l` may be suspended.
+/// Returns `source:line` of the innermost Lua frame at or above `level`. Raises no Lua error, and `l` may be suspended.
 pub unsafe fn position(l: State, level: c_int) -> Option<Vec<u8>> {
     let frame = |level| {
         let mut frame: lua_Debug = std::mem::zeroed();

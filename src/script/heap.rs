@@ -1,11 +1,11 @@
-//! The allocator of one Lua state: counts, limits, and asks for a checkpoint.
+//! The allocator of a Lua state. It tracks memory, enforces the limit and requests checkpoints.
 //!
-//! Lua 5.1 cannot collect garbage within an allocation. So an allocation may pass the limit; the count hook then fires at
-//! the next instruction, collects, and ends the script if the live data is above the limit.
+//! Lua 5.1 cannot collect garbage during an allocation, so an allocation may exceed the limit. The count hook then
+//! fires at the next instruction, collects garbage, and ends the script if live data is above the limit.
 //!
 //! Invariants
-//! - no block is larger than the limit, and all together take at most [`OVERSHOOT`] times the limit
-//! - shrinking is never refused
+//! - No block is larger than the limit, and the total is at most [`OVERSHOOT`] times the limit.
+//! - Shrinking is never refused.
 
 use std::alloc::{self, Layout};
 use std::cell::Cell;
@@ -15,9 +15,10 @@ use std::ptr::null_mut;
 use mlua_sys::{LUA_GCCOLLECT, LUA_MASKCOUNT, lua_State, lua_gc, lua_gethook, lua_sethook};
 
 const DEFAULT_LIMIT_BYTES: usize = 1 << 30;
-/// The interpreter and its libraries have to fit.
+/// The lowest limit, which must fit the interpreter and its libraries.
 const MIN_LIMIT_BYTES: usize = 256 << 10;
-/// Room for garbage, and for the temporary copy that building a string takes.
+/// The factor by which the heap may exceed the limit. It leaves room for garbage and for the temporary copy made while
+/// building a string.
 const OVERSHOOT: usize = 3;
 /// Work between two checkpoints, in bytes allocated or scanned.
 const BUDGET_BYTES: isize = 1 << 20;
@@ -28,13 +29,14 @@ const ALIGN: usize = 8;
 pub struct Heap {
     used: Cell<usize>,
     limit: Cell<usize>,
-    /// A full collection is due above this. More than the limit when live data is near it, to keep collections apart.
+    /// The heap size above which a full collection is due. It exceeds the limit when live data is near the limit, to
+    /// space out collections.
     threshold: Cell<usize>,
-    /// Work that is left until the next checkpoint.
+    /// The work remaining until the next checkpoint.
     budget: Cell<isize>,
     /// Set while the host collects garbage.
     pub unlimited: Cell<bool>,
-    /// The Lua thread that executes a script now, or null.
+    /// The Lua thread that is currently executing a script, or null.
     pub running: Cell<*mut lua_State>,
 }
 
@@ -68,19 +70,19 @@ impl Heap {
         self.budget.set(BUDGET_BYTES);
     }
 
-    /// Counts work; whether a checkpoint is due.
+    /// Charges work to the budget, and returns whether a checkpoint is due.
     #[inline]
     pub fn spend(&self, bytes: usize) -> bool {
         self.budget.set(self.budget.get().saturating_sub_unsigned(bytes));
         self.budget.get() < 0
     }
 
-    /// Collects all garbage; whether the rest is within the limit.
+    /// Runs a full collection, and returns whether the live data is within the limit.
     ///
     /// # Safety
     /// `l` is the running thread of this heap's state, in a protected call.
     pub unsafe fn collect(&self, l: *mut lua_State) -> bool {
-        // SAFETY: the caller's promise; scripts cannot set finalizers.
+        // SAFETY: guaranteed by the caller. Scripts cannot set finalizers.
         unsafe { lua_gc(l, LUA_GCCOLLECT, 0) };
         let (used, limit) = (self.used(), self.limit());
         self.threshold.set(if used > limit { limit } else { limit.max(used + limit / 8) });
@@ -98,12 +100,12 @@ impl Heap {
     }
 }
 
-/// A `lua_Alloc`.
+/// The `lua_Alloc` callback.
 ///
 /// # Safety
-/// `heap` points to a [`Heap`]; `block` is null, or came from here with `old` bytes.
+/// `heap` points to a [`Heap`]. `block` is null, or was allocated by this function with `old` bytes.
 pub unsafe extern "C" fn allocate(heap: *mut c_void, block: *mut c_void, old: usize, new: usize) -> *mut c_void {
-    // SAFETY: the caller's promise; a size that passes the check of the limit makes a valid layout.
+    // SAFETY: guaranteed by the caller. Any size that passes the limit check forms a valid layout.
     unsafe {
         let heap = &*heap.cast::<Heap>();
         let layout = |bytes| Layout::from_size_align_unchecked(bytes, ALIGN);

@@ -1,6 +1,7 @@
-//! The function libraries of a node as a value: their code and what it registers, without any Lua object.
+//! The function libraries of a node as plain data: their code and registered functions, without any Lua objects.
 //!
-//! Invariant: no two functions have the same name, case ignored.
+//! Invariants
+//! - Function names are unique, ignoring case.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,20 +42,20 @@ impl Library {
     }
 }
 
-/// A set of libraries. A clone is cheap, and is not affected by later changes: while one exists, a change copies the index.
+/// A copy-on-write set of libraries. A clone is cheap and is not affected by later changes.
 #[derive(Clone, Default)]
 pub struct Libraries(Arc<Index>);
 
 #[derive(Clone, Default)]
 struct Index {
     by_name: BTreeMap<Box<[u8]>, Arc<Library>>,
-    /// By the names of functions in lower case.
+    /// The library of each function, by lower-case function name.
     by_function: BTreeMap<Vec<u8>, Arc<Library>>,
     bytes: usize,
 }
 
 impl Libraries {
-    /// The code of each library, as FUNCTION LOAD got it.
+    /// Returns the code of each library, as given to FUNCTION LOAD.
     pub fn codes(&self) -> impl Iterator<Item = &[u8]> {
         self.iter().map(|library| &*library.code)
     }
@@ -92,8 +93,8 @@ impl Libraries {
         self.0.by_name.contains_key(name)
     }
 
-    /// Adds all of `new`, which share no name, or nothing. Each replaces the library of the same name. Returns the number of
-    /// functions in the replaced libraries.
+    /// Adds all of `new` or nothing. The names in `new` must be distinct, and each library replaces an existing one of
+    /// the same name. Returns the number of functions in the replaced libraries.
     pub(super) fn insert(&mut self, new: &[Arc<Library>]) -> Result<usize, Error> {
         let replaced: HashSet<&[u8]> = new.iter().map(|library| &*library.name).collect();
         let is_taken = |function: &&Function| {
@@ -114,7 +115,7 @@ impl Libraries {
         Ok(removed)
     }
 
-    /// Returns how many functions the library had, if it was there.
+    /// Removes a library. Returns its number of functions if it existed.
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<usize> {
         let index = Arc::make_mut(&mut self.0);
         let library = index.by_name.remove(name)?;

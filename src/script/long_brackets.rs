@@ -1,7 +1,8 @@
-//! Long strings and comments that contain `[[`.
+//! Rewrites Lua long strings and comments that contain `[[`.
 //!
-//! Redis accepts `[[a[[b]]`. Stock Lua 5.1 refuses it, because Lua 5.0 nested such brackets. It accepts the same text between
-//! brackets of a higher level, `[=[a[[b]=]`, so a source that is refused for this reason is rewritten and compiled again.
+//! Redis accepts `[[a[[b]]`. Stock Lua 5.1 rejects it, because Lua 5.0 nested such brackets. It accepts the same text
+//! between brackets of a higher level, `[=[a[[b]=]`, so a source that is rejected for this reason is rewritten and
+//! compiled again.
 
 use crate::base::sys;
 
@@ -29,7 +30,7 @@ pub fn raise_levels(mut source: &[u8]) -> Vec<u8> {
     output
 }
 
-/// The number of equals signs in the opening long bracket at the start of `text`.
+/// Returns the number of equals signs in the opening long bracket at the start of `text`.
 fn opening_level(text: &[u8]) -> Option<usize> {
     let rest = text.strip_prefix(b"[")?;
     let level = rest.iter().take_while(|byte| **byte == b'=').count();
@@ -54,7 +55,7 @@ fn copy_long_string<'a>(text: &'a [u8], level: usize, output: &mut Vec<u8>) -> &
     &inside[end + closing.len()..]
 }
 
-/// The length of the quoted string at the start of `text`, with its quotes.
+/// Returns the length of the quoted string at the start of `text`, including its quotes.
 fn quoted_len(text: &[u8]) -> usize {
     let mut at = 1;
     while at < text.len() && text[at] != text[0] {

@@ -1,4 +1,4 @@
-//! Helpers over Lua's C API, and the values that are kept at fixed places of Lua's registry.
+//! Helpers for Lua's C API, and the values that are kept at fixed indexes in Lua's registry.
 
 pub use std::ffi::{CStr, c_int};
 use std::{ptr, slice};
@@ -9,10 +9,11 @@ use super::long_brackets;
 
 pub type State = *mut lua_State;
 
-/// The compiler cannot be interrupted, and its counters are 32 bits wide.
+/// The source size limit. The compiler cannot be interrupted, and its counters are 32 bits wide.
 pub const MAX_SOURCE_BYTES: usize = 64 << 20;
 
-/// Indexes into Lua's registry: the strings of [`NAMES`], which so need neither hashing nor memory, and some tables.
+/// Fixed indexes in Lua's registry. They hold a few tables and the strings of [`NAMES`], which can then be pushed
+/// without hashing or allocation.
 #[derive(Clone, Copy)]
 pub enum Slot {
     Keys = 1,
@@ -32,7 +33,7 @@ pub enum Slot {
     HandlerFailed,
     /// The read-only environment of scripts.
     ScriptEnv,
-    /// The read-only environment of libraries. It shows one of the next two tables.
+    /// The read-only environment of libraries. It is a proxy for either `FunctionGlobals` or `LoadGlobals`.
     FunctionEnv,
     FunctionGlobals,
     LoadGlobals,
@@ -52,7 +53,7 @@ const NAMES: [(Slot, &str); 15] = [
     (Slot::Set, "set"),
     (Slot::Counted, "ignore_error_stats_update"),
     (Slot::Index, "__index"),
-    // Lua creates these two outside of protection, where a refused allocation would end the process.
+    // Lua creates these two strings outside a protected call, where a failed allocation would end the process.
     (Slot::StackOverflow, "C stack overflow"),
     (Slot::HandlerFailed, "error in error handling"),
 ];
@@ -80,7 +81,8 @@ impl Slot {
         lua_rawseti_(l, LUA_REGISTRYINDEX, self as c_int);
     }
 
-    /// Pushes the field of this name of the table at the absolute index `table`, if it has the type `kind`.
+    /// Pushes the field with this slot's name from the table at the absolute index `table`, if it has type `kind`.
+    /// Returns whether it did.
     #[inline]
     pub unsafe fn field(self, l: State, table: c_int, kind: c_int) -> bool {
         self.push(l);
@@ -91,7 +93,7 @@ impl Slot {
         found
     }
 
-    /// Pushes a table with one field of this name, whose value `value` pushes.
+    /// Pushes a table with a single field that has this slot's name. `value` pushes the field's value.
     #[inline]
     pub unsafe fn table(self, l: State, value: impl FnOnce()) {
         lua_createtable(l, 0, 1);
@@ -106,7 +108,7 @@ pub unsafe fn push_bytes(l: State, bytes: &[u8]) {
     lua_pushlstring_(l, if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() }, bytes.len());
 }
 
-/// The string at `index`. A number there is converted in place.
+/// Returns the string at `index`. A number is converted in place.
 #[inline]
 pub unsafe fn to_bytes<'a>(l: State, index: c_int) -> Option<&'a [u8]> {
     let mut len = 0;
@@ -120,7 +122,7 @@ pub unsafe fn check_bytes<'a>(l: State, index: c_int) -> &'a [u8] {
     slice::from_raw_parts(text.cast(), len)
 }
 
-/// Raises `text` behind the position of the calling Lua code.
+/// Raises `text`, prefixed with the position of the calling Lua code.
 pub unsafe fn raise(l: State, text: &str) -> ! {
     luaL_where(l, 1);
     push_bytes(l, text.as_bytes());
@@ -137,18 +139,18 @@ pub unsafe fn set_functions(l: State, functions: &[(&CStr, lua_CFunction)]) {
     }
 }
 
-/// Continues in the function of Lua's library that the running one replaces. That must have no upvalues.
+/// Calls the standard library function that the running function replaces. The replaced function must have no upvalues.
 pub unsafe fn call_replaced(l: State) -> c_int {
     lua_tocfunction(l, lua_upvalueindex(1)).expect("a function of Lua's library was replaced")(l)
 }
 
-/// Pushes `source` as a function with the environment `env`, or else the error message; Lua's status.
+/// Compiles `source` with the environment `env`. Pushes the function or the error message, and returns Lua's status.
 pub unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) -> c_int {
     if source.len() > MAX_SOURCE_BYTES {
         push_bytes(l, b"source text is too long");
         return LUA_ERRSYNTAX;
     }
-    // Behind a space, the first byte of bytecode is a syntax error.
+    // Reject bytecode: after a space, its first byte is a syntax error.
     let source = if source.starts_with(b"\x1b") { b" \x1b" } else { source };
     // The parser does not anchor the chunk's name (CVE-2025-49844). The step restarts the collector.
     let before_kb = lua_gc(l, LUA_GCCOUNT, 0);
@@ -170,7 +172,7 @@ pub unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) -> c_int 
 
 const INLINE_BYTES: usize = 512;
 
-/// Builds a string without a destructor: a long one lies in a userdata, in a stack slot that `new` pushes.
+/// A string builder without a destructor. A long string lives in a userdata, in a stack slot that `new` pushes.
 pub struct Buffer {
     l: State,
     slot: c_int,
@@ -213,9 +215,9 @@ impl Buffer {
         self.len += bytes.len();
     }
 
-    /// Appends a copy of its first `most` bytes, or of all if there are fewer.
-    pub unsafe fn repeat(&mut self, most: usize) {
-        let count = most.min(self.len);
+    /// Appends a copy of the first `max_bytes` bytes of the buffer, or of all bytes if there are fewer.
+    pub unsafe fn repeat(&mut self, max_bytes: usize) {
+        let count = max_bytes.min(self.len);
         self.reserve(count);
         let start = self.start();
         ptr::copy_nonoverlapping(start, start.add(self.len), count);

@@ -1,18 +1,22 @@
-//! Lua scripts and function libraries: one interpreter a core ([`Engine`]), one [`Registry`] a node.
+//! Lua scripts and function libraries, with one interpreter per shard ([`Engine`]) and one [`Registry`] per node.
+//! `README.md` describes the sandbox.
 //!
-//! Guarantees: a [`Run`] returns to its caller for every command and at short intervals, and can be ended there; other runs
-//! may proceed meanwhile; a script cannot change the globals or the libraries; its memory is bounded. `README.md` describes
-//! the sandbox.
+//! Invariants
+//! - A [`Run`] yields to its caller for every command and at short intervals. It can be ended at those points, and
+//!   other runs may proceed in between.
+//! - A script cannot change the globals or the libraries.
+//! - A script's memory is bounded.
 //!
-//! Knows nothing of sockets, keys or cores.
+//! Knows nothing of sockets, keys or shards.
 //!
 //! # Safety
 //!
-//! The modules that allow `unsafe_op_in_unsafe_fn` consist of calls of Lua's C API. Their `unsafe fn`s share one contract:
-//! - the `lua_State` is the running thread, inside a protected call, with the stack that the function describes
-//! - a Lua error is a `longjmp`, and a suspended run may never be resumed: no frame owns a value with a destructor, or holds
-//!   a `RefCell` borrow, across a call that can raise or suspend
-//! - a slice of a Lua string is used only while that string is on the stack or in an upvalue
+//! The modules that allow `unsafe_op_in_unsafe_fn` consist of calls to Lua's C API. Their `unsafe fn`s share one
+//! contract:
+//! - The `lua_State` is the running thread, inside a protected call, with the stack that the function describes.
+//! - A Lua error is a `longjmp`, and a suspended run may never be resumed. No frame may own a value with a destructor,
+//!   or hold a `RefCell` borrow, across a call that can raise or suspend.
+//! - A slice of a Lua string is used only while that string is on the stack or in an upvalue.
 
 #[allow(unsafe_op_in_unsafe_fn)]
 mod api;

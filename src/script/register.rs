@@ -1,4 +1,5 @@
-//! `redis.register_function`. Its upvalue is the name by which it is called, which its errors repeat.
+//! Implements `redis.register_function`. Its upvalue is the table name (`redis` or `server`) that its error messages
+//! use.
 
 use hashbrown::HashSet;
 

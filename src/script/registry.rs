@@ -1,7 +1,7 @@
-//! What all cores know: the bodies of scripts, and the function libraries.
+//! The script bodies and function libraries that all shards share.
 //!
-//! A core that has compiled a script uses it without the lock: it reads whether the script was removed, and writes the time
-//! of use only if a script has been added since the last use.
+//! A shard that has compiled a script uses it without taking the lock. It only checks whether the script was removed,
+//! and updates the last-use time only if a script has been added since the last use.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -13,7 +13,7 @@ use sha1::{Digest, Sha1};
 use super::libraries::{Libraries, Library};
 use crate::commands::{Error, Outcome};
 
-/// Scripts that only EVAL has brought, as in Valkey 8.
+/// The maximum number of scripts that were loaded only by EVAL, as in Valkey 8.
 pub const MAX_EVICTABLE_SCRIPTS: usize = 500;
 
 /// A SHA-1 in lower-case hex.
@@ -23,7 +23,7 @@ pub fn hex(digest: [u8; 20]) -> Sha {
     std::array::from_fn(|i| b"0123456789abcdef"[usize::from(digest[i / 2] >> (4 - i % 2 * 4) & 15)])
 }
 
-/// `text` as a key of the registry, if it has the length of one.
+/// Converts `text` to a registry key, if it has the right length.
 pub fn parse_sha(text: &[u8]) -> Option<Sha> {
     let mut sha = Sha::try_from(text).ok()?;
     sha.make_ascii_lowercase();
@@ -49,7 +49,7 @@ pub enum Retention {
     UntilFlush,
 }
 
-/// For INFO and FUNCTION STATS.
+/// Statistics for INFO and FUNCTION STATS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
     pub scripts: usize,
@@ -65,11 +65,11 @@ pub struct Figures {
 pub struct Registry {
     scripts: Mutex<Scripts>,
     libraries: Mutex<Libraries>,
-    /// Advances by two with each new script, which gets the odd time in between.
+    /// The logical LRU clock. It advances by two for each new script, which gets the odd value in between.
     clock: AtomicU64,
-    /// Scripts that were flushed or evicted, ever.
+    /// The total number of scripts flushed or evicted.
     removals: AtomicU64,
-    /// Functions that were deleted or replaced, ever.
+    /// The total number of functions deleted or replaced.
     function_removals: AtomicU64,
     evictions: AtomicU64,
 }
@@ -123,7 +123,7 @@ impl Registry {
         }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the statistics, for CONFIG RESETSTAT.
     pub fn reset_stats(&self) {
         self.evictions.store(0, Relaxed);
     }
@@ -148,7 +148,7 @@ impl Registry {
         }
     }
 
-    /// Registers a body that compiles.
+    /// Registers a body that is known to compile.
     pub(super) fn add(&self, body: &[u8], retention: Retention) -> Arc<Script> {
         let (sha, body) = (hex(Sha1::digest(body).into()), Arc::from(body));
         let scripts = &mut *lock(&self.scripts);
@@ -188,7 +188,7 @@ impl Registry {
         let flushed = std::mem::take(&mut *scripts).by_sha;
         flushed.values().for_each(|script| script.removed.store(true, Release));
         self.removals.fetch_add(flushed.len() as u64, Release);
-        // The bodies are freed without the lock.
+        // Release the lock before the bodies are freed.
         drop(scripts);
     }
 }

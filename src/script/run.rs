@@ -1,8 +1,8 @@
-//! The host's side of a run, and the pool of the Lua threads and native stacks that runs use.
+//! The host side of a script run, and the pool of Lua threads and native stacks for runs.
 //!
 //! Invariants
-//! - a run is ended early by abandoning its native stack and its Lua thread, so a script cannot catch that
-//! - a Lua thread is used again only after a run that succeeded
+//! - A run is ended early by abandoning its native stack and its Lua thread, which a script cannot catch.
+//! - A Lua thread is reused only after a successful run.
 
 use std::cell::{Cell, RefCell};
 use std::mem::ManuallyDrop;
@@ -22,20 +22,21 @@ use crate::base::sys;
 use crate::commands::Error;
 use crate::resp::{Args, Out, Proto, Writer};
 
-/// Runs at once on one core. Each takes two memory mappings, of which a process has some 65,000.
+/// The maximum number of concurrent runs per shard. Each takes two of the roughly 65,000 memory mappings that a process
+/// may have.
 pub const MAX_RUNS: usize = 4096;
-/// Address space for the reserve, and for a recursion over the 8000 slots of a Lua stack.
+/// The address space of a native stack: the reserve, plus a recursion over the 8000 slots of a Lua stack.
 const STACK_BYTES: usize = 8 << 20;
-/// The part of a stack that is kept for Lua's 225 nested C calls and one match of a pattern.
+/// The part of a stack reserved for Lua's 225 nested C calls and one pattern match.
 const STACK_RESERVE_BYTES: usize = 4 << 20;
 /// Larger buffers are not kept for the next run.
 const KEPT_BYTES: usize = 16 << 10;
-/// In a heap of this size the arguments of a finished run may stay until the next run replaces them.
+/// Up to this heap size, the arguments of a finished run may stay until the next run replaces them.
 const SMALL_HEAP_BYTES: usize = 128 << 10;
-/// Stacks that one call of [`Pool::trim`] unmaps.
+/// The maximum number of stacks that one [`Pool::trim`] unmaps.
 const TRIMMED_STACKS: usize = 32;
 
-/// A compiled script or function. Valid for the engine that made it.
+/// A compiled script or function. It is valid only for the engine that compiled it.
 #[derive(Clone)]
 pub struct Program(Rc<Compiled>);
 
@@ -51,12 +52,12 @@ impl Program {
         Program(Rc::new(Compiled { function, kind, name: name.into(), flags }))
     }
 
-    /// `None` for a script without a shebang.
+    /// Returns the declared flags, or `None` for a script without a shebang.
     pub fn flags(&self) -> Option<ScriptFlags> {
         self.0.flags
     }
 
-    /// The SHA-1 of a script in hex, or the name of a function.
+    /// Returns the SHA-1 of a script in hex, or the name of a function.
     pub fn name(&self) -> &[u8] {
         &self.0.name
     }
@@ -74,13 +75,13 @@ pub enum Event {
     Done,
 }
 
-/// A command of a script.
+/// A command issued by a script.
 pub struct ScriptCall<'a> {
     pub args: Args<'a>,
     pub proto: Proto,
-    /// `redis.set_repl` is not `REPL_NONE`.
+    /// False after `redis.set_repl(redis.REPL_NONE)`.
     pub replicates: bool,
-    /// Takes exactly one reply.
+    /// The buffer to which the host must write exactly one reply.
     pub reply: &'a mut Out,
 }
 
@@ -88,7 +89,7 @@ pub struct Pool {
     pub vm: Rc<Vm>,
     spare: RefCell<Vec<(Box<Context>, DefaultStack)>>,
     runs: Cell<usize>,
-    /// The most runs at once since the last trim.
+    /// The peak number of concurrent runs since the last trim.
     peak_runs: Cell<usize>,
 }
 
@@ -101,7 +102,7 @@ impl Pool {
         self.runs.get() == 0
     }
 
-    /// Frees some of the stacks that were not needed since the last call; one stays.
+    /// Frees some of the stacks that were not needed since the last call, keeping at least one.
     pub fn trim(&self) {
         let needed = self.peak_runs.replace(self.runs.get()).max(1) - self.runs.get();
         let mut spare = self.spare.borrow_mut();
@@ -113,7 +114,7 @@ impl Pool {
     fn take(&self) -> Result<(Box<Context>, DefaultStack), Error> {
         let (mut context, stack) = self.spare.borrow_mut().pop().map_or_else(|| self.make(), Ok)?;
         if context.thread.is_null() {
-            // SAFETY: protected.
+            // SAFETY: runs in a protected call.
             context.thread = self.vm.protect(|l| unsafe { execute::new_thread(l, context.anchor.index) })?;
         }
         self.runs.set(self.runs.get() + 1);
@@ -130,7 +131,7 @@ impl Pool {
             .map_err(|error| Error::with(format!("ERR Can't allocate a stack for the script: {error}")))?;
         sys::avoid_huge_pages(stack.limit().get()..stack.base().get());
         let place = || {
-            // SAFETY: protected.
+            // SAFETY: runs in a protected call.
             self.vm.protect(|l| unsafe {
                 lua_pushboolean(l, 0);
                 self.vm.reference(l)
@@ -166,7 +167,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Copies the arguments into the interpreter. Executes nothing of the script.
+    /// Creates a run and copies its arguments into the interpreter. Executes no script code.
     #[inline]
     pub(super) fn start(
         pool: &Rc<Pool>,
@@ -180,7 +181,8 @@ impl Run {
         context.settings = Settings { kind: program.0.kind, function: program.0.function.index, ..settings };
         context.suspended_in.set(context.thread);
         let input = ptr::from_ref(input).cast();
-        // SAFETY: `resume` sets the current context; `input` is read within the first `resume`, which is below.
+        // SAFETY: `resume` sets the current context. `input` is read only during the first `resume`, which is called
+        // below.
         let coroutine = Coroutine::with_stack(stack, move |yielder, ()| unsafe {
             current().yielder.set(yielder);
             execute::run(current(), input)
@@ -227,10 +229,10 @@ impl Run {
         self.last
     }
 
-    /// The command, after [`Event::Call`] or [`Event::Check`].
+    /// Returns the pending command, after [`Event::Call`] or [`Event::Check`].
     #[inline]
     pub fn call(&mut self) -> ScriptCall<'_> {
-        assert!(matches!(self.last, Event::Call | Event::Check), "the script waits for no reply");
+        assert!(matches!(self.last, Event::Call | Event::Check), "the script is not waiting for a reply");
         let Context { buffers, settings, .. } = self.context();
         // SAFETY: the script's side holds no reference to the buffers across a call.
         let buffers = unsafe { &mut *buffers.get() };
@@ -247,7 +249,7 @@ impl Run {
         self.killed = true;
     }
 
-    /// The reply for the client, after [`Event::Done`].
+    /// Returns the reply for the client, after [`Event::Done`].
     #[inline]
     pub fn reply(&mut self) -> &mut Out {
         assert!(self.last == Event::Done, "the script has not ended");
@@ -255,12 +257,12 @@ impl Run {
         unsafe { &mut (*self.context().buffers.get()).reply }
     }
 
-    /// Whether the reply is the error of one of the script's commands, raised or returned.
+    /// Returns whether the reply is an error from one of the script's commands, either raised or returned.
     pub fn failed_in_call(&self) -> bool {
         self.context().settings.failed_in_call.get()
     }
 
-    /// What the code of a library has registered, or the text of its error; after [`Event::Done`].
+    /// Returns the functions that a library registered, or its error text, after [`Event::Done`].
     pub(super) fn registered(&mut self) -> Result<Vec<(Function, Reference)>, &[u8]> {
         if self.succeeded {
             Ok(self.context().registered.take().into_functions())
@@ -270,7 +272,7 @@ impl Run {
     }
 
     fn context(&self) -> &Context {
-        // SAFETY: owned until the drop, and only shared until then.
+        // SAFETY: `self` owns the context until it is dropped, and only shared references exist until then.
         unsafe { self.context.as_ref() }
     }
 
@@ -287,7 +289,7 @@ impl Run {
     /// Ends a suspended run.
     #[cold]
     pub(super) fn abort(&mut self, error: &Error) -> Event {
-        // SAFETY: the thread is the run's own, or on the stack of one that has resumed it.
+        // SAFETY: the thread is alive. It is either the run's own thread or on the stack of the thread that resumed it.
         let position = unsafe { execute::position(self.context().suspended_in.get(), 0) };
         self.fail(Failure { message: error.message().to_vec(), position, from_call: false })
     }
@@ -308,8 +310,9 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // SAFETY: neither field is used again. No frame of a suspended run owns anything, and with the stack the references to
-        // the context are gone. Lua coroutines that were active keep the status "normal", so nothing resumes them.
+        // SAFETY: neither field is used again. No frame of a suspended run owns anything, and discarding the stack
+        // removes all references to the context. Lua coroutines that were active keep the status "normal", so nothing
+        // resumes them.
         let (stack, mut context) = unsafe {
             let mut coroutine = ManuallyDrop::take(&mut self.coroutine);
             coroutine.force_reset();

@@ -1,28 +1,29 @@
-//! The environments of scripts and libraries, and read-only tables.
+//! The sandboxed environments of scripts and libraries, built from read-only tables.
 //!
 //! Stock Lua has no read-only tables. Scripts get a proxy instead: an empty table whose hidden metatable reads from the
 //! real table and refuses writes.
 //!
 //! Invariants
-//! - no script gets hold of a real table or of a proxy's metatable
-//! - a proxy stays empty: every library function that writes without metamethods calls [`check_writable`]
+//! - No script can obtain a real table or a proxy's metatable.
+//! - A proxy stays empty: every library function that writes without metamethods calls [`check_writable`].
 
 use super::context::Kind;
 use super::lua::*;
 use super::{api, libs, register, stdlib};
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
-/// What scripts get of Lua's base library.
+/// The names from Lua's base library that scripts may use.
 const BASE_NAMES: &str = "_VERSION assert collectgarbage coroutine error gcinfo getmetatable ipairs load loadstring next \
     pairs pcall rawequal rawget rawset select setmetatable tonumber tostring type unpack xpcall";
 
-/// Twice Lua's default: a cycle is the same work, and less garbage piles up during it.
+/// The collector's step multiplier, twice Lua's default. A cycle costs the same, but less garbage accumulates during
+/// it.
 const COLLECTOR_SPEED_PERCENT: c_int = 400;
 
-/// Its address is a key in the metatables of proxies, which scripts cannot forge.
+/// A static whose address marks the metatables of proxies. Scripts cannot forge this key.
 static PROXY_MARK: u8 = 0;
 
-/// Sets up a new state. Its table of globals becomes the real table behind the environment of scripts.
+/// Sets up a new state. Its globals become the real table that the script environment proxies.
 pub unsafe fn open(l: State) {
     lua_gc(l, LUA_GCSETSTEPMUL, COLLECTOR_SPEED_PERCENT);
     Slot::reserve_all(l);
@@ -97,7 +98,7 @@ unsafe fn open_libraries(l: State) {
     lua_pop(l, 2);
 }
 
-/// Calls `each` with a name and its value on the stack; it pops the value.
+/// Calls `each` with the name and value of each global on the stack. `each` must pop the value.
 unsafe fn for_each_global(l: State, each: impl Fn()) {
     lua_pushnil(l);
     while lua_next(l, LUA_GLOBALSINDEX) != 0 {
@@ -105,7 +106,7 @@ unsafe fn for_each_global(l: State, each: impl Fn()) {
     }
 }
 
-/// Lets `change` replace the value of each global, which is on top.
+/// Calls `change` for each global with its value on top of the stack, where `change` may replace it.
 unsafe fn map_globals(l: State, change: impl Fn(&[u8])) {
     for_each_global(l, || {
         change(to_bytes(l, -2).unwrap_or_default());
@@ -113,7 +114,7 @@ unsafe fn map_globals(l: State, change: impl Fn(&[u8])) {
     });
 }
 
-/// Completes the globals on top and replaces them by their proxy.
+/// Adds `redis`, `server` and `_G` to the globals on top, and replaces the table with its proxy.
 unsafe fn make_environment(l: State, kind: Kind) {
     api::push_table(l, kind);
     make_proxy(l);
@@ -131,7 +132,7 @@ unsafe fn make_environment(l: State, kind: Kind) {
     lua_remove(l, -2);
 }
 
-/// Makes `getmetatable` return, in place of the metatable on top, a read-only table with the `__index` that `index` pushes.
+/// Hides the metatable on top. `getmetatable` instead returns a read-only table whose `__index` is pushed by `index`.
 unsafe fn show_as_metatable(l: State, index: impl FnOnce()) {
     Slot::Index.table(l, index);
     make_proxy(l);
@@ -168,7 +169,7 @@ unsafe extern "C-unwind" fn refuse_write(l: State) -> c_int {
     raise(l, READ_ONLY)
 }
 
-/// Whether the first argument is a proxy.
+/// Returns whether the first argument is a proxy.
 #[inline]
 pub unsafe fn is_proxy(l: State) -> bool {
     if lua_getmetatable(l, 1) == 0 {

@@ -1,4 +1,4 @@
-//! The first line of a script (`#!lua flags=...`) or of a library (`#!lua name=...`).
+//! Parses the shebang line of a script (`#!lua flags=...`) or a library (`#!lua name=...`).
 
 use super::libraries::{BAD_NAME, is_valid_name};
 use crate::commands::{Error, c_string};
@@ -7,7 +7,7 @@ use crate::types::quote::split_quoted;
 /// A longer first line is invalid.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// What a script or function declares about itself.
+/// The flags that a script or function declares.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptFlags {
     pub no_writes: bool,
@@ -28,7 +28,7 @@ impl ScriptFlags {
         ]
     }
 
-    /// Sets the flag whose name is `wanted`; whether there is one.
+    /// Sets the flag whose name satisfies `wanted`. Returns whether there is such a flag.
     pub(super) fn set(&mut self, wanted: impl Fn(&[u8]) -> bool) -> bool {
         self.by_name().into_iter().find(|(name, _)| wanted(name.as_bytes())).map(|(_, flag)| *flag = true).is_some()
     }
@@ -38,7 +38,7 @@ impl ScriptFlags {
     }
 }
 
-/// The first line, and the rest with the line break, which keeps the numbers of the lines.
+/// Splits off the first line. The rest keeps the line break, so that line numbers are preserved.
 fn split_line(text: &[u8]) -> Option<(&[u8], &[u8])> {
     c_string(&text[..text.len().min(MAX_LINE_BYTES)])
         .iter()
@@ -46,7 +46,7 @@ fn split_line(text: &[u8]) -> Option<(&[u8], &[u8])> {
         .map(|end| text.split_at(end))
 }
 
-/// The flags of a script, if it has a shebang, and its Lua source.
+/// Returns the flags of a script, if it has a shebang, and its Lua source.
 pub fn of_script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), Error> {
     if !body.starts_with(b"#!") {
         return Ok((None, body));
@@ -71,7 +71,7 @@ pub fn of_script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), Error> {
     Ok((Some(flags), source))
 }
 
-/// The name of a library, and its Lua source.
+/// Returns the name and the Lua source of a library.
 pub fn of_library(code: &[u8]) -> Result<(Box<[u8]>, &[u8]), Error> {
     const INVALID: Error = Error::text("ERR Invalid library metadata");
     if !code.starts_with(b"#!") {

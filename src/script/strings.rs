@@ -3,8 +3,8 @@
 //! Lua 5.1 hashes at most 31 bytes of a string. Long strings that differ only in other bytes, such as JSON documents
 //! with a serial number, all share one chain, so creating `n` of them takes `n * n` comparisons.
 //!
-//! The hash has no hook. This module therefore defines all three symbols of Lua's `lstring.c`, and the linker leaves that
-//! member of the static library out. If Lua needed another symbol from it, the link would fail with duplicates.
+//! The hash has no hook. This module therefore defines all three symbols of Lua's `lstring.c`, and the linker leaves
+//! that member of the static library out. If Lua needed another symbol from it, the link would fail with duplicates.
 //!
 //! Invariants
 //! - the structs repeat the layout of Lua 5.1.5's `lobject.h` and `lstate.h`, up to the last field that is used
@@ -78,7 +78,7 @@ unsafe extern "C-unwind" {
     fn luaM_toobig(l: *mut Thread) -> *mut c_void;
 }
 
-/// Has no random seed, so the order of `pairs` is the same on every node.
+/// Hashes a Lua string. There is no random seed, so the order of `pairs` is the same on every node.
 #[inline]
 pub fn hash(bytes: &[u8]) -> u32 {
     if bytes.len() > MAX_REDIS_HASH_BYTES {

@@ -1,4 +1,5 @@
-//! One Lua state, and references to values in it. Its main thread never executes a script: it compiles and collects.
+//! Owns one Lua state and references to its values. The main thread never executes scripts. It only compiles and
+//! collects garbage.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,14 +14,15 @@ pub const OUT_OF_MEMORY: Error = Error::text("ERR Script exceeded the memory lim
 pub struct Vm {
     main: State,
     pub heap: Rc<Heap>,
-    /// The thread of the run whose `KEYS` and `ARGV` are in the globals. Only compared.
+    /// The thread of the run whose `KEYS` and `ARGV` are in the globals. The pointer is only compared, never
+    /// dereferenced.
     pub arguments_owner: Cell<State>,
 }
 
 /// Keeps a Lua value, and its state, alive.
 pub struct Reference {
     pub vm: Rc<Vm>,
-    /// In Lua's registry. The value there may be replaced, but not by nil.
+    /// The index in Lua's registry. The value may be replaced, but not with nil.
     pub index: c_int,
 }
 
@@ -59,10 +61,10 @@ impl Vm {
         call.1.ok_or(OUT_OF_MEMORY)
     }
 
-    /// Compiles `source`. The text of a syntax error follows `prefix`.
+    /// Compiles `source`. A syntax error is reported with `prefix` before its text.
     pub fn compile(self: &Rc<Vm>, source: &[u8], name: &CStr, env: Slot, prefix: &str) -> Result<Reference, Error> {
         self.collect_if_needed();
-        // SAFETY: protected; nothing raises after the error is made.
+        // SAFETY: runs in a protected call, and nothing raises after the `Error` is created.
         self.protect(|l| unsafe {
             match compile(l, source, name, env) {
                 LUA_OK => Ok(self.reference(l)),
@@ -72,12 +74,12 @@ impl Vm {
         })?
     }
 
-    /// Pops a value.
+    /// Pops a value and returns a reference to it.
     ///
     /// # Safety
     /// `l` is the running thread of this state, in a protected call.
     pub unsafe fn reference(self: &Rc<Vm>, l: State) -> Reference {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         let index = unsafe { luaL_ref(l, LUA_REGISTRYINDEX) };
         Reference { vm: self.clone(), index }
     }
@@ -85,18 +87,19 @@ impl Vm {
     #[inline]
     pub fn collect_if_needed(&self) {
         if self.heap.needs_collection() {
-            // SAFETY: protected.
+            // SAFETY: runs in a protected call.
             self.collector(|l| unsafe { self.heap.collect(l) });
         }
     }
 
-    /// Does the collector's work for so much allocation; whether a cycle has ended.
+    /// Runs the collector for the equivalent of `kb` kilobytes of allocation. Returns whether a cycle has ended.
     pub fn collect_step(&self, kb: c_int) -> bool {
-        // SAFETY: protected.
+        // SAFETY: runs in a protected call.
         self.collector(|l| unsafe { lua_gc(l, LUA_GCSTEP, kb) == 1 })
     }
 
-    /// A protected call and the collector allocate a little, which must succeed when memory is full.
+    /// Runs `work` with the memory limit lifted. A protected call and the collector allocate a little, which must
+    /// succeed even when memory is full.
     fn collector(&self, work: impl Fn(State) -> bool) -> bool {
         self.heap.unlimited.set(true);
         let outcome = self.protect(work);
@@ -104,7 +107,7 @@ impl Vm {
         outcome == Ok(true)
     }
 
-    /// Lets go of the tables `KEYS` and `ARGV` in the globals and in `references`.
+    /// Releases the `KEYS` and `ARGV` tables from the globals and from `references`.
     pub fn forget_arguments(&self, references: &[Reference; 2]) {
         self.arguments_owner.take();
         for (name, reference) in [Slot::Keys, Slot::Argv].into_iter().zip(references) {
@@ -118,7 +121,7 @@ impl Vm {
         }
     }
 
-    /// Chooses the globals that the code of libraries sees.
+    /// Selects the globals that library code sees.
     pub fn show_to_libraries(&self, globals: Slot) {
         // SAFETY: the main thread is idle, and setting a field that exists raises nothing.
         unsafe {
@@ -140,7 +143,7 @@ impl Drop for Vm {
 }
 
 impl Reference {
-    /// Lets go of the value and keeps the place.
+    /// Releases the value but keeps the registry index.
     pub fn clear(&self) {
         // SAFETY: the main thread is idle, and setting a field that exists raises nothing.
         unsafe {

@@ -9,9 +9,9 @@ use super::stack::{Settings, Stack, functions};
 /// Pushes the library's table.
 ///
 /// # Safety
-/// To be called by Lua, or by a C function that a Lua error may leave.
+/// Must be called by Lua, or by a C function that a Lua error may unwind.
 pub unsafe extern "C-unwind" fn open(state: *mut lua_State) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe { Stack::enter(state, library) }
 }
 

@@ -7,9 +7,9 @@ use std::{ptr, slice};
 
 use super::stack::{Anchor, Stack};
 
-/// Output. Typical documents need no allocation.
+/// An output buffer. Typical documents need no allocation.
 pub type Bytes<'call> = Buffer<'call, u8, 2048>;
-/// The containers that enclose the value in conversion. Never more than the Lua stack has slots.
+/// The containers that enclose the value being converted. The Lua stack size bounds their number.
 pub type Nesting<'call, T> = Buffer<'call, T, 16>;
 
 pub struct Buffer<'call, T, const INLINE: usize> {
@@ -22,7 +22,7 @@ pub struct Buffer<'call, T, const INLINE: usize> {
 }
 
 impl<'call, T: Copy, const INLINE: usize> Buffer<'call, T, INLINE> {
-    /// Takes one slot of the stack for the rest of the call.
+    /// Creates a buffer, which occupies one Lua stack slot for the rest of the call.
     #[inline]
     pub fn new(stack: &mut Stack<'call>) -> Self {
         const { assert!(align_of::<T>() <= 8) };
@@ -35,7 +35,7 @@ impl<'call, T: Copy, const INLINE: usize> Buffer<'call, T, INLINE> {
     }
 
     pub fn items(&mut self) -> &mut [T] {
-        // SAFETY: the invariant.
+        // SAFETY: the first `length` items are initialised.
         unsafe { slice::from_raw_parts_mut(self.start(), self.length) }
     }
 
@@ -66,7 +66,7 @@ impl<'call, T: Copy, const INLINE: usize> Buffer<'call, T, INLINE> {
     fn grow(&mut self, stack: &Stack<'call>, additional: usize) {
         let capacity = (self.length + additional).saturating_add(self.capacity);
         let previous = self.start();
-        // Lua refuses a size that saturated.
+        // If the size saturates, Lua refuses the allocation.
         stack.allocate(&mut self.anchor, capacity.saturating_mul(size_of::<T>()), |block| {
             self.block = block.cast();
             // SAFETY: the new block is larger than the previous storage, which is still alive.

@@ -1,4 +1,4 @@
-//! `cmsgpack`: MessagePack as lua-cmsgpack 0.4.0 has it, which is without the binary and extension types.
+//! The `cmsgpack` library, compatible with lua-cmsgpack 0.4.0, which lacks MessagePack's binary and extension types.
 
 use std::ffi::c_int;
 
@@ -10,7 +10,7 @@ use super::stack::{Settings, Stack, Value, functions, truncate};
 /// Tables nested deeper are packed as nil, which also ends cycles.
 const MAX_PACK_DEPTH: u32 = 16;
 
-// Type markers. Those of the wider forms of a type follow its narrowest.
+// Type markers. The markers of a type's wider forms follow that of its narrowest form.
 const FIX_MAP: u8 = 0x80;
 const FIX_ARRAY: u8 = 0x90;
 const FIX_STRING: u8 = 0xa0;
@@ -30,9 +30,9 @@ const NEGATIVE_FIX_INT: u8 = 0xe0;
 /// Pushes the library's table.
 ///
 /// # Safety
-/// To be called by Lua, or by a C function that a Lua error may leave.
+/// Must be called by Lua, or by a C function that a Lua error may unwind.
 pub unsafe extern "C-unwind" fn open(state: *mut lua_State) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe { Stack::enter(state, library) }
 }
 
@@ -121,7 +121,7 @@ impl Header {
         Header { marker, bits: 0, width: 0 }
     }
 
-    /// The narrowest of the forms of 1, 2, 4 and 8 bytes that has space for `magnitude`.
+    /// Returns the narrowest of the 1, 2, 4 and 8 byte forms that can hold `magnitude`.
     fn narrowest(first_marker: u8, bits: u64, magnitude: u64) -> Self {
         let width = (magnitude.ilog2() as usize / 8 + 1).next_power_of_two();
         Header { marker: first_marker + width.ilog2() as u8, bits, width }
@@ -163,8 +163,8 @@ impl Header {
     }
 }
 
-/// Returns the offset of the rest (-1 at the end) and up to `limit` values; or, if limit and offset are both zero, all
-/// values and no offset.
+/// Pushes the offset of the remaining input (-1 at the end) and up to `limit` values. If limit and offset are both
+/// zero, pushes all values and no offset.
 fn unpack(stack: &mut Stack, limit: i64, offset: Option<i64>) -> c_int {
     let input = stack.string_argument(1);
     let (offset, length) = (offset.unwrap_or(0), input.len());
@@ -195,7 +195,7 @@ fn unpack(stack: &mut Stack, limit: i64, offset: Option<i64>) -> c_int {
 #[derive(Clone, Copy)]
 struct Container {
     is_map: bool,
-    /// Keys and values count separately. The keys of an array are not in the input.
+    /// The total number of keys and values. Array keys count too, although they are not in the input.
     items: u64,
     items_done: u64,
 }
@@ -233,7 +233,7 @@ impl<'call> Reader<'call> {
         }
     }
 
-    /// Pushes a scalar, or an empty table for the container that it returns.
+    /// Pushes a scalar, or pushes an empty table and returns its container state.
     fn push_item(&mut self, stack: &mut Stack) -> Option<Container> {
         let marker = self.take(stack, 1)[0];
         let length = match marker {
@@ -249,7 +249,7 @@ impl<'call> Reader<'call> {
             FALSE | TRUE => stack.push_boolean(marker == TRUE),
             FLOAT_32 => stack.push_number(f32::from_bits(self.integer(stack, 4) as u32).into()),
             FLOAT_64 => stack.push_number(f64::from_bits(self.integer(stack, 8))),
-            // As in Redis, values from 2^63 on come out negative.
+            // As in Redis, values of 2^63 and above become negative.
             UINT_8..INT_8 => stack.push_number(self.integer(stack, 1 << (marker - UINT_8)) as i64 as f64),
             INT_8..=INT_64 => {
                 let width = 1 << (marker - INT_8);

@@ -1,10 +1,10 @@
-//! The libraries that Redis adds to Lua: `cjson`, `cmsgpack`, `struct` and `bit`, with its results and error texts.
+//! The libraries that Redis adds to Lua: `cjson`, `cmsgpack`, `struct` and `bit`. Results and error texts match Redis.
 //!
 //! Invariants
-//! - a Lua error is a `longjmp`, so no function here holds a value with a destructor
-//! - all memory comes from the interpreter's allocator and counts against its limit
-//! - the native stack that a call uses is a few kilobytes whatever the settings and the input
-//! - a call keeps its working state to itself, so it may be suspended or entered again by a hook or a finalizer
+//! - A Lua error is a `longjmp`, so no function here holds a value with a destructor.
+//! - All memory comes from the interpreter's allocator and counts against its limit.
+//! - A call uses a few kilobytes of native stack, regardless of settings and input.
+//! - Calls share no working state, so a call may be suspended, or re-entered by a hook or a finalizer.
 //!
 //! Knows nothing of commands, keys or the sandbox.
 

@@ -1,11 +1,13 @@
-//! The Lua stack of one call of a library function, with the checks that the C API leaves to its caller.
+//! A checked wrapper around the Lua stack for one call of a library function. It adds the checks that the C API leaves
+//! to its caller.
 //!
-//! Invariants, on which every `unsafe` block here relies
-//! - `state` is running the C function for which this `Stack` was made
-//! - `top` is the height of its stack, which has space for `room` values
-//! - the lowest `pinned` slots (arguments and buffers) are not popped, so what they hold lives as long as the call
+//! Invariants
+//! - `state` is running the C function for which this `Stack` was created.
+//! - `top` is the height of the Lua stack, which has space for `room` values.
+//! - The lowest `pinned` slots (arguments and buffers) are never popped, so their values live as long as the call.
 //!
-//! Almost every method may raise a Lua error, which skips the frames of its callers: see the invariants of the folder.
+//! Every `unsafe` block here relies on these invariants. Almost every method may raise a Lua error, which skips the
+//! frames of its callers. See the invariants of the parent module.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_int};
@@ -15,15 +17,16 @@ use std::{ptr, slice};
 
 use mlua_sys::*;
 
-/// Longer error messages are cut. Only one that quotes an argument can be.
+/// Longer error messages are truncated. Only messages that quote an argument can be this long.
 const MAX_MESSAGE_BYTES: usize = 128;
-/// Values that a call converts before it lets the interpreter's hook run.
+/// The number of values that a call converts before it lets the interpreter's hook run.
 const VALUES_PER_HOOK_CHECK: u32 = 4096;
 
 /// Integers that the functions of one library table share.
 pub type Settings = [i32; 10];
 
-/// Lists functions of type `fn(&mut Stack) -> c_int`, which return the number of their results, as C functions.
+/// Wraps functions of type `fn(&mut Stack) -> c_int`, which return their number of results, as a list of named C
+/// functions.
 macro_rules! functions {
     ($($name:literal => $function:expr),* $(,)?) => {
         &[$(($name, {
@@ -50,7 +53,7 @@ pub enum Value<'a> {
     Other,
 }
 
-/// A stack slot that keeps a block of memory from the garbage collector.
+/// A stack slot that keeps a block of memory from being garbage collected.
 pub struct Anchor<'call>(c_int, PhantomData<Cell<&'call ()>>);
 
 pub struct Stack<'call> {
@@ -67,7 +70,7 @@ impl<'call> Stack<'call> {
     /// `state` is running a C function, and no Rust frame up to the enclosing protected call has a destructor to run.
     #[inline]
     pub unsafe fn enter(state: *mut lua_State, function: impl FnOnce(&mut Stack) -> c_int) -> c_int {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         let top = unsafe { lua_gettop(state) };
         let mut stack = Stack { state, top, room: top, pinned: top, values_converted: 0, call: PhantomData };
         let results = function(&mut stack);
@@ -147,7 +150,7 @@ impl<'call> Stack<'call> {
         }
     }
 
-    /// A number, or a string that Lua reads as one.
+    /// Returns the value at `index` if it is a number or a string that Lua converts to one.
     pub fn to_number(&self, index: c_int) -> Option<f64> {
         match self.get(index) {
             Value::Number(number) => Some(number),
@@ -176,7 +179,7 @@ impl<'call> Stack<'call> {
         &terminated[..terminated.len() - 1]
     }
 
-    /// The argument with the zero byte that follows every Lua string.
+    /// Returns a string argument including the zero byte that follows every Lua string.
     pub fn terminated_string_argument(&self, index: c_int) -> &'call [u8] {
         if !matches!(self.type_of(index), LUA_TSTRING | LUA_TNUMBER) {
             self.wrong_type(index, "string");
@@ -294,7 +297,8 @@ impl<'call> Stack<'call> {
 
     /// Pops a key of the table under it, or nil to begin, and pushes the next key and its value if there is one.
     ///
-    /// A loop over this must call [`Stack::count_value`]: the keys of a table that once failed to grow can repeat forever.
+    /// A loop over this must call [`Stack::count_value`]: the keys of a table that once failed to grow can repeat
+    /// forever.
     #[inline]
     pub fn next_entry(&mut self) -> bool {
         assert!(self.type_of(-2) == LUA_TTABLE && self.top > self.pinned);
@@ -306,7 +310,7 @@ impl<'call> Stack<'call> {
         found
     }
 
-    /// The number of keys of the table on top and the highest of them, if all are positive 32-bit integers.
+    /// Returns the key count and the highest key of the table on top, if all keys are positive 32-bit integers.
     pub fn array_shape(&mut self) -> Option<(i32, i32)> {
         let (mut count, mut highest) = (0i32, 0);
         self.push_nil();
@@ -325,7 +329,7 @@ impl<'call> Stack<'call> {
         Some((count, highest))
     }
 
-    /// The length of the table on top, as the operator `#` finds it.
+    /// Returns the length of the table on top, as the `#` operator would.
     pub fn table_length(&self) -> i32 {
         assert!(self.type_of(-1) == LUA_TTABLE);
         // SAFETY: it is a table.
@@ -343,7 +347,7 @@ impl<'call> Stack<'call> {
         unsafe { lua_setmetatable(self.popping(1), -2) };
     }
 
-    /// Whether the value on top has a metatable in which the field `flag` is neither nil nor false.
+    /// Returns whether the value on top has a metatable in which the field `flag` is neither nil nor false.
     #[inline]
     pub fn has_metatable_flag(&mut self, flag: &CStr) -> bool {
         if !self.reserve(2) {
@@ -401,24 +405,26 @@ impl<'call> Stack<'call> {
         }
     }
 
-    /// The settings of the library that the running function belongs to.
+    /// Returns the settings of the running function's library.
     pub fn settings(&self) -> &'call Cell<Settings> {
-        // SAFETY: `push_library` made the upvalue, Lua code cannot replace that of a C function, and the running
-        // closure keeps it alive.
+        // SAFETY: `push_library` created the upvalue, Lua code cannot replace an upvalue of a C function, and the
+        // running closure keeps it alive.
         unsafe { lua_touserdata(self.state, lua_upvalueindex(1)).cast::<Cell<Settings>>().as_ref() }
             .expect("a function of a library")
     }
 
-    /// Counts a converted value. The hook that suspends or kills a script runs only between Lua instructions, so a
-    /// long conversion executes some from time to time.
+    /// Counts a converted value. The hook that suspends or kills a script runs only between Lua instructions, so a long
+    /// conversion periodically executes a dummy loop.
     #[inline]
     pub fn count_value(&mut self) {
         self.values_converted += 1;
         if self.values_converted >= VALUES_PER_HOOK_CHECK && self.reserve(2) {
             self.values_converted = 0;
-            // SAFETY: there is space for the name and the function or the error, and the call leaves nothing behind.
+            // SAFETY: there is space for the name and for the function or error, and the call leaves the stack
+            // unchanged.
             unsafe {
-                // The parser does not anchor the name (CVE-2025-49844). Positions in errors skip this one, as for C functions.
+                // The parser does not anchor the name (CVE-2025-49844). Error positions skip a chunk with this name, as
+                // they do C functions.
                 let (name, code) = (lua_pushstring(self.state, c"=[C]".as_ptr()), "for _ = 1, 1024 do end");
                 if luaL_loadbuffer(self.state, code.as_ptr().cast(), code.len(), name) != 0 {
                     lua_error(self.state);
@@ -460,7 +466,7 @@ impl<'call> Stack<'call> {
     }
 }
 
-/// C's conversion on x86-64, which scripts can observe: what does not fit becomes `i64::MIN`.
+/// Converts like a C cast on x86-64, which scripts can observe: out-of-range values become `i64::MIN`.
 pub fn truncate(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }
@@ -489,7 +495,7 @@ impl Write for Message {
     }
 }
 
-/// Bytes that an error message repeats as they are.
+/// Bytes that an error message quotes verbatim.
 pub struct Quoted<'a>(pub &'a [u8]);
 
 impl Display for Quoted<'_> {

@@ -13,9 +13,9 @@ const MAX_INTEGER_BYTES: usize = 32;
 /// Pushes the library's table.
 ///
 /// # Safety
-/// To be called by Lua, or by a C function that a Lua error may leave.
+/// Must be called by Lua, or by a C function that a Lua error may unwind.
 pub unsafe extern "C-unwind" fn open(state: *mut lua_State) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe { Stack::enter(state, library) }
 }
 
@@ -31,7 +31,8 @@ enum Kind {
     Float,
     Double,
     Padding,
-    /// Of size zero: a whole string when packed, as long as the previous value says when unpacked.
+    /// A fixed-length string. With size zero, packing writes the whole string and unpacking takes the length from the
+    /// previous value.
     Characters,
     Terminated,
     /// Sets byte order or alignment, or is invalid.
@@ -41,12 +42,12 @@ enum Kind {
 struct Field {
     kind: Kind,
     size: usize,
-    /// Bytes before the field that align it.
+    /// The number of alignment bytes before the field.
     padding: usize,
 }
 
 struct Format<'a> {
-    /// Ends with a zero byte, which is never consumed.
+    /// The unread format string. It ends with a zero byte, which is never consumed.
     rest: &'a [u8],
     big_endian: bool,
     alignment: usize,
@@ -221,7 +222,7 @@ fn size(stack: &mut Stack) -> c_int {
     1
 }
 
-/// C's conversion on x86-64: negative numbers wrap, and those from 2^64 on become zero.
+/// Converts like a C cast on x86-64: negative numbers wrap, and numbers of 2^64 and above become zero.
 fn to_unsigned(number: f64) -> u64 {
     if number >= u64::MAX as f64 {
         0

@@ -1,3 +1,5 @@
+//! Tests `cjson`, `cmsgpack`, `struct` and `bit` in a plain Lua interpreter.
+
 use std::alloc::{self, Layout};
 use std::cell::Cell;
 use std::ffi::{CStr, c_void};
@@ -19,7 +21,7 @@ const PRELUDE: &str = "
     end";
 
 unsafe extern "C" fn allocate(used: *mut c_void, block: *mut c_void, old: usize, new: usize) -> *mut c_void {
-    // SAFETY: `used` is the counter of `run`, and Lua passes only blocks that it got here.
+    // SAFETY: `used` is the counter in `run`, and Lua passes only blocks that this function allocated.
     unsafe {
         let used = &*used.cast::<Cell<usize>>();
         let total = (used.get() - old).saturating_add(new);

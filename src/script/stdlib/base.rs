@@ -1,4 +1,4 @@
-//! The global functions.
+//! Replacements for Lua's global functions.
 
 use super::optional_int;
 use crate::script::context::{Kind, STEP, charge, checkpoint, current};
@@ -32,7 +32,7 @@ unsafe extern "C-unwind" fn reading(l: State) -> c_int {
     call_replaced(l)
 }
 
-/// Upvalues: the `next` that knows proxies, and Lua's.
+/// Replaces `pairs`. Its upvalues are the proxy-aware `next` and Lua's original `next`.
 unsafe extern "C-unwind" fn pairs(l: State) -> c_int {
     luaL_checktype(l, 1, LUA_TTABLE);
     lua_pushvalue(l, lua_upvalueindex(if is_proxy(l) { 1 } else { 2 }));
@@ -41,7 +41,7 @@ unsafe extern "C-unwind" fn pairs(l: State) -> c_int {
     3
 }
 
-/// A library appears to have no metatable.
+/// Replaces `getmetatable`, so that a library table appears to have no metatable.
 unsafe extern "C-unwind" fn getmetatable(l: State) -> c_int {
     call_replaced(l);
     if lua_type(l, -1) == LUA_TBOOLEAN && is_proxy(l) {
@@ -50,7 +50,7 @@ unsafe extern "C-unwind" fn getmetatable(l: State) -> c_int {
     1
 }
 
-/// As in Redis, an error table is caught as its text.
+/// Replaces `pcall`. As in Redis, a caught error table is returned as its message.
 unsafe extern "C-unwind" fn pcall(l: State) -> c_int {
     luaL_checkany(l, 1);
     lua_pushboolean(l, 1);
@@ -65,7 +65,8 @@ unsafe extern "C-unwind" fn pcall(l: State) -> c_int {
     lua_gettop(l)
 }
 
-/// Lua's pushes the status behind the results without room for it, which aborts a build that checks the use of the C API.
+/// Replaces `xpcall`. Lua's version pushes the status after the results without reserving space, which aborts builds
+/// with C API checks.
 unsafe extern "C-unwind" fn xpcall(l: State) -> c_int {
     luaL_checkany(l, 2);
     lua_settop(l, 2);
@@ -78,7 +79,7 @@ unsafe extern "C-unwind" fn xpcall(l: State) -> c_int {
     lua_gettop(l) - 2
 }
 
-/// Lua's computes the count in 32 bits (CVE-2025-46817).
+/// Replaces `unpack`. Lua's version computes the count in 32 bits (CVE-2025-46817).
 unsafe extern "C-unwind" fn unpack(l: State) -> c_int {
     luaL_checktype(l, 1, LUA_TTABLE);
     let (first, last) = (optional_int(l, 2, 1), optional_int(l, 3, lua_objlen(l, 1) as c_int));
@@ -96,7 +97,7 @@ unsafe extern "C-unwind" fn loadstring(l: State) -> c_int {
     load_text(l, source, CStr::from_ptr(luaL_optstring(l, 2, lua_tostring(l, 1))))
 }
 
-/// Reads all pieces first: a run must not be suspended inside of the parser.
+/// Replaces `load`. It reads all pieces first, because a run must not be suspended inside the parser.
 unsafe extern "C-unwind" fn load(l: State) -> c_int {
     let name = CStr::from_ptr(luaL_optstring(l, 2, c"=(load)".as_ptr()));
     luaL_checktype(l, 1, LUA_TFUNCTION);
@@ -140,7 +141,7 @@ unsafe fn load_failed(l: State) -> c_int {
     2
 }
 
-/// The collector serves all scripts, so none may stop or tune it.
+/// Replaces `collectgarbage`. All scripts share the collector, so no script may stop or tune it.
 unsafe extern "C-unwind" fn collectgarbage(l: State) -> c_int {
     match CStr::from_ptr(luaL_optstring(l, 1, c"collect".as_ptr())).to_bytes() {
         b"stop" | b"restart" => lua_pushnumber(l, 0.0),
@@ -153,7 +154,7 @@ unsafe extern "C-unwind" fn collectgarbage(l: State) -> c_int {
     1
 }
 
-/// Spares integers Lua's two calls of `strtod`.
+/// Replaces `tonumber` with a fast path for integers, which avoids Lua's two `strtod` calls.
 unsafe extern "C-unwind" fn tonumber(l: State) -> c_int {
     if lua_type(l, 1) == LUA_TSTRING {
         let text = check_bytes(l, 1);
@@ -166,7 +167,7 @@ unsafe extern "C-unwind" fn tonumber(l: State) -> c_int {
     call_replaced(l)
 }
 
-/// Spares integers `sprintf`.
+/// Replaces `tostring` with a fast path for integers, which avoids `sprintf`.
 unsafe extern "C-unwind" fn tostring(l: State) -> c_int {
     if lua_type(l, 1) == LUA_TNUMBER
         && let Some(integer) = plain_integer(lua_tonumber(l, 1))
@@ -177,7 +178,7 @@ unsafe extern "C-unwind" fn tostring(l: State) -> c_int {
     call_replaced(l)
 }
 
-/// The integer that Lua's format `%.14g` prints for `number`, if it prints one.
+/// Returns the integer that Lua's format `%.14g` prints for `number`, if it prints one.
 #[inline]
 fn plain_integer(number: f64) -> Option<i64> {
     whole(number).filter(|whole| number.abs() < 1e14 && (*whole != 0 || number.is_sign_positive()))

@@ -1,15 +1,17 @@
-//! Lua's coroutines: the allocator has to know which one executes, and a run's own thread has to look like the main one.
+//! Replacements for Lua's `coroutine` functions. The allocator must know which coroutine is running, and a run's own
+//! thread must look like the main thread.
 
 use crate::script::context::{STEP, charge, current};
 use crate::script::lua::*;
 
 pub const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[(c"resume", resume), (c"wrap", wrap), (c"running", running)];
 
-/// Each coroutine counts its own instructions, so many short ones would never reach the hook.
+/// The budget charged per resume. Each coroutine counts its own instructions, so many short ones would never reach the
+/// hook.
 const RESUME_COST: usize = 256 * STEP;
 
 unsafe extern "C-unwind" {
-    /// Hands on the depth of nested C calls.
+    /// Copies the depth of nested C calls to another thread.
     fn lua_setlevel(from: State, to: State);
 }
 
@@ -50,7 +52,7 @@ unsafe extern "C-unwind" fn resume_wrapped(l: State) -> c_int {
     lua_error(l)
 }
 
-/// Resumes `thread` and replaces the arguments by its results, or by its error; whether there was none.
+/// Resumes `thread` and replaces the arguments with its results or its error. Returns whether it succeeded.
 unsafe fn transfer(l: State, thread: State, arguments: c_int) -> bool {
     charge(l, RESUME_COST);
     let obstacle = match lua_status(thread) {

@@ -1,5 +1,5 @@
-//! Replacements for functions of Lua's standard library: those that would bypass read-only tables, compute without a tick,
-//! overflow, or share state between runs. Results and error texts are those of Lua 5.1.
+//! Replacements for functions of Lua's standard library: those that would bypass read-only tables, compute without a
+//! tick, overflow, or share state between runs. Results and error texts are those of Lua 5.1.
 
 mod base;
 mod coroutine;
@@ -30,7 +30,7 @@ pub unsafe fn install(l: State) {
     }
 }
 
-/// An argument cut to 32 bits, as Lua's library reads it.
+/// Returns an argument truncated to 32 bits, as Lua's standard library reads it.
 unsafe fn check_int(l: State, index: c_int) -> c_int {
     luaL_checkinteger(l, index) as c_int
 }
@@ -39,7 +39,7 @@ unsafe fn optional_int(l: State, index: c_int, default: c_int) -> c_int {
     luaL_optinteger(l, index, default.into()) as c_int
 }
 
-/// The generator is POSIX's `lrand48`, so a seed gives the sequence that it gives in Redis.
+/// Replaces `math.random` with POSIX's `lrand48`, so that a seed gives the same sequence as in Redis.
 unsafe extern "C-unwind" fn random(l: State) -> c_int {
     let state = &current().settings.random;
     state.set(state.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & ((1 << 48) - 1));
@@ -63,7 +63,7 @@ unsafe extern "C-unwind" fn randomseed(l: State) -> c_int {
     0
 }
 
-/// The processor time of this thread: that of the process would advance with the work of all cores.
+/// Implements `os.clock` with the CPU time of this thread. Process CPU time would include the work of all shards.
 unsafe extern "C-unwind" fn clock(l: State) -> c_int {
     let Some(time) = sys::thread_cpu_time().ok() else { raise(l, "the processor time is not available") };
     lua_pushnumber(l, time.as_micros() as f64 / 1e6);

@@ -1,5 +1,5 @@
-//! Lua's patterns (reference manual 5.1, section 5.4.1). Lua's own matcher recurses without a limit, and can backtrack for
-//! years without reaching the hook.
+//! A matcher for Lua patterns (reference manual 5.1, section 5.4.1). Lua's own matcher recurses without a limit, and
+//! can backtrack for years without reaching the hook.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use crate::script::lua::*;
 
 /// As in Lua.
 const MAX_CAPTURES: usize = 32;
-/// Quantifiers and captures of one pattern that are being tried at once. Later versions of Lua allow 200.
+/// The maximum number of quantifiers and captures being tried at once. Later versions of Lua allow 200.
 const MAX_DEPTH: usize = 1000;
 
 #[derive(Clone, Copy)]
@@ -36,12 +36,12 @@ impl<'a> Matcher<'a> {
         Matcher { l, text, pattern: c_string(pattern), captures: [Capture::Open(0); MAX_CAPTURES], count: 0 }
     }
 
-    /// Takes a leading `^` off the pattern; whether there was one.
+    /// Removes a leading `^` from the pattern, and returns whether there was one.
     pub fn take_anchor(&mut self) -> bool {
         self.pattern.strip_prefix(b"^").map(|rest| self.pattern = rest).is_some()
     }
 
-    /// The first match that begins in `starts`.
+    /// Returns the first match that begins in `starts`.
     pub unsafe fn search(&mut self, mut starts: Range<usize>) -> Option<Range<usize>> {
         starts.find_map(|start| {
             self.count = 0;
@@ -53,7 +53,7 @@ impl<'a> Matcher<'a> {
         self.count
     }
 
-    /// Pushes a capture. Without any, the whole match stands for the first.
+    /// Pushes a capture. If the pattern has none, index 0 is the whole match.
     pub unsafe fn push_capture(&self, index: usize, whole: &Range<usize>) {
         match self.captures[..self.count].get(index) {
             Some(&Capture::Closed(start, end)) => push_bytes(self.l, &self.text[start..end]),
@@ -64,7 +64,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Pushes all captures, or the whole match; how many values.
+    /// Pushes all captures, or the whole match if there are none. Returns the number of values.
     pub unsafe fn push_captures(&self, whole: &Range<usize>) -> c_int {
         let count = self.count.max(1);
         luaL_checkstack_(self.l, count as c_int + 2, c"too many captures".as_ptr());
@@ -72,7 +72,7 @@ impl<'a> Matcher<'a> {
         count as c_int
     }
 
-    /// Where a match of `pattern` that begins at `at` ends.
+    /// Matches `pattern` at offset `at`, and returns the end of the match.
     unsafe fn matches(&mut self, mut at: usize, mut pattern: &'a [u8], depth: usize) -> Option<usize> {
         if depth > MAX_DEPTH {
             raise(self.l, "pattern too complex");
@@ -154,7 +154,8 @@ impl<'a> Matcher<'a> {
         Some(at + inner + 2)
     }
 
-    /// The rest of the pattern, if the text enters the set with which `pattern` begins at `at`.
+    /// Matches a `%f` frontier at offset `at`, using the set at the start of `pattern`. Returns the rest of the
+    /// pattern.
     unsafe fn frontier(&self, at: usize, pattern: &'a [u8]) -> Option<&'a [u8]> {
         if !pattern.starts_with(b"[") {
             raise(self.l, "missing '[' after '%f' in pattern");
@@ -176,7 +177,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// The character class with which `pattern` begins, and the rest.
+    /// Splits `pattern` into its leading character class and the rest.
     #[inline]
     unsafe fn split_class(&self, pattern: &'a [u8]) -> (&'a [u8], &'a [u8]) {
         let mut end = match pattern {
@@ -213,7 +214,7 @@ fn in_class(class: &[u8], byte: u8) -> bool {
     }
 }
 
-/// `set` includes the closing bracket.
+/// Returns whether `byte` is in `set`, which includes the closing bracket.
 fn in_set(mut set: &[u8], byte: u8) -> bool {
     loop {
         let (found, len) = match *set {

@@ -1,4 +1,4 @@
-//! The functions of the library `string` that search or repeat.
+//! Replacements for the `string` functions that search or repeat.
 
 use std::ops::Range;
 
@@ -18,10 +18,10 @@ pub const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
     (c"rep", rep),
 ];
 
-/// The argument of `gsub`.
+/// The index of the replacement argument of `gsub`.
 const REPLACEMENT: c_int = 3;
 
-/// The text, the pattern and the offset at which to begin.
+/// Returns the text, the pattern and the start offset.
 unsafe fn search_arguments<'a>(l: State) -> (&'a [u8], &'a [u8], usize) {
     let (text, pattern, position) = (check_bytes(l, 1), check_bytes(l, 2), luaL_optinteger(l, 3, 1));
     let len = text.len() as lua_Integer;
@@ -66,7 +66,7 @@ unsafe extern "C-unwind" fn gmatch(l: State) -> c_int {
     1
 }
 
-/// Upvalues: the text, the pattern, the offset at which to go on.
+/// Implements the iterator of `gmatch`. Its upvalues are the text, the pattern and the next offset.
 unsafe extern "C-unwind" fn next_match(l: State) -> c_int {
     let text = check_bytes(l, lua_upvalueindex(1));
     let mut matcher = Matcher::new(l, text, check_bytes(l, lua_upvalueindex(2)));
@@ -128,7 +128,7 @@ unsafe fn expand(
     }
 }
 
-/// Pushes what the function or table gives for a match; its text, unless the match is to stay.
+/// Pushes the result of the replacement function or table for a match. Returns its text, or `None` to keep the match.
 unsafe fn look_up<'a>(l: State, matcher: &Matcher<'_>, found: &Range<usize>) -> Option<&'a [u8]> {
     if lua_istable(l, REPLACEMENT) != 0 {
         matcher.push_capture(0, found);
@@ -143,7 +143,7 @@ unsafe fn look_up<'a>(l: State, matcher: &Matcher<'_>, found: &Range<usize>) -> 
     to_bytes(l, -1)
 }
 
-/// Asks for all memory at once, and takes no time for an empty string.
+/// Replaces `string.rep`. It allocates all memory at once, and returns immediately for an empty string.
 unsafe extern "C-unwind" fn rep(l: State) -> c_int {
     let text = check_bytes(l, 1);
     let total = text.len().saturating_mul(check_int(l, 2).max(0) as usize);

@@ -1,4 +1,5 @@
-//! The library `table`. A table of thirty elements can have a length of 2^30, so memory does not bound these loops.
+//! Replacements for the `table` functions. A table with thirty elements can have a length of 2^30, so the memory limit
+//! does not bound these loops.
 
 use super::{check_int, optional_int};
 use crate::script::context::{STEP, charge};
@@ -18,7 +19,7 @@ pub const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
 /// Lua's sort adds two indexes in 32 bits.
 const MAX_SORT_LEN: c_int = c_int::MAX / 2;
 
-/// The length of the first argument.
+/// Returns the length of the first argument.
 unsafe fn length(l: State) -> c_int {
     luaL_checktype(l, 1, LUA_TTABLE);
     lua_objlen(l, 1) as c_int
@@ -116,7 +117,7 @@ unsafe extern "C-unwind" fn foreach(l: State) -> c_int {
     call_replaced(l)
 }
 
-/// Makes the calls of the second argument count, if it executes no Lua instructions.
+/// Wraps the second argument so that its calls are charged, if it is a C function and so executes no Lua instructions.
 unsafe fn meter_callback(l: State) {
     unsafe extern "C-unwind" fn metered(l: State) -> c_int {
         charge(l, STEP);

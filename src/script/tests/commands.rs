@@ -1,4 +1,4 @@
-//! SCRIPT and FUNCTION, as seen from two cores.
+//! Tests SCRIPT and FUNCTION across the engines of two shards.
 
 use super::*;
 use crate::rdb;

@@ -1,4 +1,5 @@
-//! The engine with a host that has no data: `ECHO x` replies `x`, `RAW x` replies the RESP in `x`, `DRAW n` generates an array.
+//! Tests the engine with a mock host: `ECHO x` replies `x`, `RAW x` replies with the RESP in `x`, and `DRAW n`
+//! generates an array.
 
 mod commands;
 mod newer_redis;
@@ -20,7 +21,7 @@ fn engine() -> Engine {
     Engine::new(Arc::default())
 }
 
-/// The first of `rest` is a key.
+/// Starts a run. The first element of `rest` is a key.
 fn start(engine: &mut Engine, source: Source, text: &str, rest: &[&str]) -> Result<Run, Error> {
     let args: OwnedArgs = ["EVAL", text, "1"].iter().chain(rest).collect();
     let program = engine.program(source, text.as_bytes())?;
@@ -47,7 +48,7 @@ fn step(run: &mut Run) -> Event {
     event
 }
 
-/// RESP with spaces for line ends.
+/// Formats RESP with spaces in place of CRLF.
 fn text(reply: &[u8]) -> String {
     String::from_utf8_lossy(reply).replace("\r\n", " ").trim_end().to_owned()
 }

@@ -1,4 +1,5 @@
-//! Behaviour that differs from Redis 7.0, or that the differential tests do not generate. The replies are those of Redis 8.8.
+//! Behaviour that differs from Redis 7.0, or that the differential tests do not generate. The replies are those of
+//! Redis 8.8.
 
 use super::*;
 

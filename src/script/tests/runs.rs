@@ -1,4 +1,4 @@
-//! Conversions, errors, and runs side by side.
+//! Tests conversions, errors and interleaved runs.
 
 use super::*;
 use crate::script::run::MAX_RUNS;

@@ -1,4 +1,4 @@
-//! Hostile scripts: the cases of `README.md`.
+//! Tests the sandbox with the hostile scripts listed in `README.md`.
 
 use super::*;
 
@@ -197,7 +197,7 @@ fn error_handlers_on_top_of_deep_recursions_do_not_overflow_the_native_stack() {
     }
 }
 
-/// A run that ended there would leave the collector stopped, and leak the parser's buffer.
+/// A run that ended inside the parser would leave the collector stopped and leak the parser's buffer.
 #[test]
 fn no_error_handler_runs_inside_of_the_parser() {
     let body = "local source = ('do local ' .. ('a,'):rep(99) .. 'a end '):rep(330)
@@ -205,7 +205,8 @@ fn no_error_handler_runs_inside_of_the_parser() {
     assert_eq!(eval(&mut engine(), body), "*2 :1 $24 too many local variables");
 }
 
-/// Lua enlarges the array part first. If the hash part is then refused, key 1 is in both, and `next` goes in a circle.
+/// Lua enlarges the array part first. If allocating the hash part then fails, key 1 is in both parts and `next` loops
+/// forever.
 #[test]
 fn the_endless_traversal_of_a_table_that_failed_to_grow_ticks() {
     for (base, convert) in [("1e6", "cjson.encode"), ("1e6", "cmsgpack.pack"), ("0.5", "cmsgpack.pack")] {

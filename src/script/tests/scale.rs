@@ -1,4 +1,4 @@
-//! The work of one change does not grow with the number of scripts, libraries or functions.
+//! Tests that the cost of one change does not grow with the number of scripts, libraries or functions.
 
 use super::*;
 use crate::script::registry::MAX_EVICTABLE_SCRIPTS;

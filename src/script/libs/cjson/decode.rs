@@ -1,4 +1,4 @@
-//! `cjson.decode`.
+//! Implements `cjson.decode`.
 //!
 //! Growing a Lua table entry by entry is slow, so the first entries of a container wait on the Lua stack until its size
 //! is known. The table gets the layout that growing would have given it, which scripts observe through `pairs` and `#`.
@@ -11,16 +11,16 @@ use super::{
     ARRAY_FLAG, DECODE_INVALID_NUMBERS, DECODE_MAX_DEPTH, MARK_DECODED_ARRAYS, ON, expect_one_argument, layout, number,
 };
 
-/// Nesting whatever the setting: where the Lua stack ends it in Redis.
+/// The nesting limit regardless of settings. In Redis, the Lua stack overflows at this depth.
 const MAX_DEPTH: usize = 7998;
-/// Elements that wait for their array.
+/// The maximum number of elements kept on the Lua stack before their array is created.
 const MAX_WAITING_ELEMENTS: i32 = 64;
-/// Members that wait for their object.
+/// The maximum number of members kept on the Lua stack before their object is created.
 const MAX_WAITING_MEMBERS: i32 = layout::MAX_KEYS as i32;
-/// Above this height of the Lua stack nothing waits, which leaves the rest of it for nesting.
+/// Above this Lua stack height, tables are created immediately, which leaves the rest of the stack for nesting.
 const MAX_WAITING_HEIGHT: c_int = 512;
 
-/// The value of a scalar token is on the stack.
+/// A JSON token. The value of a scalar token is on the Lua stack.
 #[derive(Clone, Copy, PartialEq)]
 enum Token {
     ObjectBegin,
@@ -135,7 +135,7 @@ fn finish_value(lexer: &mut Lexer, nesting: &mut Nesting<Container>) -> bool {
 struct Container {
     is_object: bool,
     entries: i32,
-    /// Whether the stack holds the table, or still its entries.
+    /// Whether the table has been created. Until then, its entries are on the stack.
     has_table: bool,
 }
 
@@ -182,19 +182,19 @@ impl Container {
 
 struct Lexer<'a, 'call> {
     stack: &'a mut Stack<'call>,
-    /// Ends at its first zero byte, which `offset` never passes.
+    /// The input. It ends at its first zero byte, which `offset` never passes.
     text: &'call [u8],
     offset: usize,
-    /// Where the last token began or went wrong.
+    /// The offset of the last token, or of the error within it.
     token_offset: usize,
-    /// Accepts all that `strtod` does: hexadecimal, `inf`, `nan`, a leading plus or zero.
+    /// Whether to accept everything that `strtod` does: hexadecimal, `inf`, `nan`, and a leading plus or zero.
     lenient_numbers: bool,
     marks_arrays: bool,
     unescaped: &'a mut Bytes<'call>,
 }
 
 impl Lexer<'_, '_> {
-    /// The next byte that is not white space.
+    /// Skips white space and returns the next byte without consuming it.
     #[inline]
     fn peek(&mut self) -> u8 {
         while matches!(self.text[self.offset], b' ' | b'\t' | b'\n' | b'\r') {
@@ -229,7 +229,7 @@ impl Lexer<'_, '_> {
         ))
     }
 
-    /// Most tokens are strings without escape sequences.
+    /// Reads the next token, with a fast path for strings without escape sequences.
     #[inline(always)]
     fn next_token(&mut self) -> Token {
         let first = self.peek();
@@ -317,7 +317,7 @@ fn is_nonstandard_number(text: &[u8]) -> bool {
         || unsigned.get(..3).is_some_and(|word| word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"nan"))
 }
 
-/// The character that the escape sequence at the start of `text` stands for, and the length of the sequence.
+/// Decodes the escape sequence at the start of `text`. Returns the character and the length of the sequence.
 fn unescape(text: &[u8]) -> Result<(char, usize), Token> {
     let &[b'\\', letter, ..] = text else { return Err(Token::UnfinishedString) };
     let character = match letter {

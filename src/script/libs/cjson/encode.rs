@@ -1,4 +1,4 @@
-//! `cjson.encode`. Each open table is on the Lua stack, an object with its current key above it.
+//! Implements `cjson.encode`. Each open table is on the Lua stack, and an object has its current key above it.
 
 use std::ffi::c_int;
 
@@ -9,7 +9,7 @@ use super::{
     SPARSE_SAFE, expect_one_argument, number,
 };
 
-/// For each byte the letter of its escape sequence, or zero.
+/// The escape letter for each byte, or zero if the byte needs no escape.
 static ESCAPES: [u8; 256] = {
     let mut escapes = [0; 256];
     let mut byte = 0;
@@ -31,7 +31,7 @@ static ESCAPES: [u8; 256] = {
 
 #[derive(Clone, Copy)]
 struct Container {
-    /// None for an object.
+    /// The length of an array, or `None` for an object.
     array_length: Option<i32>,
     written: i32,
 }
@@ -95,7 +95,7 @@ fn open_table<'call>(
     Container { array_length, written: 0 }
 }
 
-/// The number of elements with which the table on top is written, or `None` if it is written as an object.
+/// Returns the array length with which to encode the table on top, or `None` to encode it as an object.
 #[inline]
 fn array_length(stack: &mut Stack, settings: &Settings) -> Option<i32> {
     if stack.has_metatable_flag(ARRAY_FLAG) {
@@ -110,7 +110,7 @@ fn array_length(stack: &mut Stack, settings: &Settings) -> Option<i32> {
     (count > 0 && !sparse).then_some(highest)
 }
 
-/// Pushes the container's next value, if it has one, and writes what comes before it.
+/// Pushes the container's next value and writes the preceding comma and key. Returns false if there is no next value.
 fn push_next_value<'call>(
     stack: &mut Stack<'call>,
     output: &mut Bytes<'call>,

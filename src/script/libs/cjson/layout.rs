@@ -1,15 +1,15 @@
-//! The order in which to fill a table of its final size so that it equals one that grew key by key.
+//! Computes the insertion order that makes a presized Lua table identical to one that grew key by key.
 //!
-//! The order of `pairs` depends on how keys collided, and so on each rehash along the way. Replaying those on a few
-//! bytes is much cheaper than letting Lua do them. This follows `ltable.c` of Lua 5.1.5; if that changed, only the
-//! order would differ.
+//! The order of `pairs` depends on key collisions, and therefore on every rehash during growth. Simulating the rehashes
+//! on a few bytes is much cheaper than letting Lua perform them. This follows `ltable.c` of Lua 5.1.5. If that changed,
+//! only the order would differ.
 
 use crate::script::strings;
 
-/// A power of two. The search for repeated keys is quadratic in it.
+/// The maximum number of keys, a power of two. The search for duplicate keys is quadratic in it.
 pub const MAX_KEYS: usize = 16;
 
-/// The size of the table and the indexes of `keys`, which are interned strings, in the order of insertion.
+/// Returns the table size, and the indexes of `keys` in insertion order. The keys must be interned strings.
 pub fn plan(keys: &[&[u8]]) -> (u8, [u8; MAX_KEYS]) {
     let mut order = std::array::from_fn(|index| index as u8);
     if keys.iter().enumerate().any(|(index, key)| keys[..index].iter().any(|other| other.as_ptr() == key.as_ptr())) {
@@ -26,7 +26,7 @@ pub fn plan(keys: &[&[u8]]) -> (u8, [u8; MAX_KEYS]) {
     (final_size as u8, order)
 }
 
-/// Fills a table with as many nodes as there are keys in `order`, and lists them as a rehash does: last node first.
+/// Simulates a table with one node per key in `order`, and reorders the keys as a rehash visits them: last node first.
 fn rehash(order: &mut [u8], hashes: &[usize]) {
     const FREE: u8 = u8::MAX;
     let last = order.len() - 1;

@@ -1,4 +1,5 @@
-//! `cjson`: JSON as Lua CJSON 2.1.0 has it. This file holds the settings, of which each `cjson.new()` has its own.
+//! The `cjson` library, compatible with Lua CJSON 2.1.0. This file holds the settings, which are separate for each
+//! `cjson.new()`.
 
 mod decode;
 mod encode;
@@ -21,7 +22,7 @@ struct Setting {
 #[derive(Clone, Copy)]
 enum Values {
     Range(i32, i32),
-    /// The first two also go by `false` and `true`.
+    /// Named values. The first two can also be given as `false` and `true`.
     Names(&'static [&'static str]),
 }
 
@@ -49,9 +50,9 @@ const ARRAY_FLAG: &CStr = c"__is_cjson_array";
 /// Pushes the library's table.
 ///
 /// # Safety
-/// To be called by Lua, or by a C function that a Lua error may leave.
+/// Must be called by Lua, or by a C function that a Lua error may unwind.
 pub unsafe extern "C-unwind" fn open(state: *mut lua_State) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe { Stack::enter(state, library) }
 }
 

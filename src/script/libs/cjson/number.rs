@@ -1,4 +1,5 @@
-//! C's `%.*g` and `strtod`, with exact shortcuts for plain decimals: libc would take most of a conversion's time.
+//! Formats and parses numbers like C's `%.*g` and `strtod`. Plain decimals have exact fast paths, because libc would
+//! dominate the conversion time.
 
 use super::super::buffer::Bytes;
 use super::super::stack::Stack;
@@ -34,7 +35,7 @@ pub fn write<'call>(stack: &Stack<'call>, output: &mut Bytes<'call>, number: f64
     }
 }
 
-/// The rounded digits and how many of them follow the point, unless the number may need an exponent.
+/// Returns the rounded digits and the number of decimal places, or `None` if the number may need an exponent.
 fn round(magnitude: f64, precision: usize) -> Option<(u64, usize)> {
     let (whole, limit) = (magnitude as i64, POWERS_OF_TEN[precision] as i64);
     if whole >= limit - 1 {
@@ -55,12 +56,13 @@ fn round(magnitude: f64, precision: usize) -> Option<(u64, usize)> {
     Some((((scaled + half_to_even) >> shift) as u64, decimals))
 }
 
-/// The number at the start of `text`, which ends with a zero byte, and its length: zero if there is none.
+/// Parses the number at the start of the zero-terminated `text`. Returns it with its length, which is zero if there is
+/// no number.
 pub fn parse(text: &[u8]) -> (f64, usize) {
     parse_plain(text).unwrap_or_else(|| sys::strtod(text))
 }
 
-/// The quotient of two exact doubles is correctly rounded.
+/// Parses a short plain decimal. The result is exact because the quotient of two exact doubles is correctly rounded.
 fn parse_plain(text: &[u8]) -> Option<(f64, usize)> {
     let start = usize::from(text[0] == b'-');
     let (mut digits, mut point) = (0, None);
