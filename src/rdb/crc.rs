@@ -1,13 +1,14 @@
-//! The checksum at the end of DUMP payloads and RDB files: CRC-64 with the Jones polynomial, reflected, zero initial value.
+//! The checksum at the end of DUMP payloads and RDB files: CRC-64 with the Jones polynomial, reflected, zero initial
+//! value.
 
 use crc_fast::{CrcAlgorithm, Digest, checksum};
 
-/// The checksum of `bytes`.
+/// Returns the checksum of `bytes`.
 pub fn crc64(bytes: &[u8]) -> u64 {
     checksum(CrcAlgorithm::Crc64Redis, bytes)
 }
 
-/// The checksum of bytes that come piece by piece.
+/// An incremental checksum.
 pub struct Crc64(Digest);
 
 impl Crc64 {
@@ -34,7 +35,7 @@ impl Default for Crc64 {
 mod tests {
     use super::*;
 
-    /// The definition, bit by bit.
+    /// Computes the checksum bit by bit, from the definition.
     fn reference(bytes: &[u8]) -> u64 {
         const REFLECTED_POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
         bytes.iter().fold(0, |crc, byte| {

@@ -8,16 +8,16 @@ use crate::types::value::{Value, ValueRef};
 const VERSION_BYTES: usize = 2;
 const CRC_BYTES: usize = 8;
 
-/// Why a payload is refused.
+/// The reason why RESTORE rejects a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreError {
     BadChecksumOrVersion,
-    /// The content cannot be understood, is longer than a string may be, or is of a type that is not supported.
+    /// The content is malformed, exceeds the string length limit, or has an unsupported type.
     BadFormat,
 }
 
 impl RestoreError {
-    /// The error reply, its code included.
+    /// Returns the error reply, including its code.
     pub fn message(self) -> &'static str {
         match self {
             RestoreError::BadChecksumOrVersion => "ERR DUMP payload version or checksum are wrong",
@@ -34,12 +34,12 @@ impl std::fmt::Display for RestoreError {
 
 impl std::error::Error for RestoreError {}
 
-/// The payload of `value`, as DUMP replies it.
+/// Returns the DUMP payload of `value`.
 pub fn dump(value: &Value, compression: Compression) -> Vec<u8> {
     dump_ref(value.as_ref(), compression)
 }
 
-/// The same of a value where it is stored.
+/// Returns the DUMP payload of a borrowed value.
 pub fn dump_ref(value: ValueRef<'_>, compression: Compression) -> Vec<u8> {
     let mut payload = vec![value::type_of(value)];
     value::write(&mut payload, value, compression);
@@ -47,16 +47,17 @@ pub fn dump_ref(value: ValueRef<'_>, compression: Compression) -> Vec<u8> {
     payload
 }
 
-/// The value in `payload`, with strings of at most `max_bulk_bytes`.
+/// Decodes the value in a DUMP payload, allowing strings of at most `max_bulk_bytes`.
 ///
-/// Stricter than Redis in two points: the value may not reach into the trailer, and nothing may follow it.
+/// Stricter than Redis in two ways: the value must not extend into the trailer, and no bytes may follow the value.
 pub fn restore(payload: &[u8], max_bulk_bytes: u64, encodings: &Encodings) -> Result<Value, RestoreError> {
     let content = checked_content(payload).ok_or(RestoreError::BadChecksumOrVersion)?;
     let (&kind, value) = content.split_first().ok_or(RestoreError::BadFormat)?;
     decode_value(kind, value, max_bulk_bytes, encodings).map_err(|_| RestoreError::BadFormat)
 }
 
-/// The payload with its checksum, if that is zero. Redis leaves it out in a slot migration, and passes such payloads on to its replicas.
+/// Returns the payload with its checksum filled in, or `None` unless the checksum is zero. Redis omits the checksum
+/// during slot migration and forwards such payloads to its replicas.
 pub fn add_missing_checksum(payload: &[u8]) -> Option<Vec<u8>> {
     let summed = payload.strip_suffix(&[0; CRC_BYTES])?;
     Some([summed, &crc::crc64(summed).to_le_bytes()].concat())
@@ -68,7 +69,7 @@ pub fn seal(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&crc::crc64(payload).to_le_bytes());
 }
 
-/// What stands before the trailer, if version and checksum are right.
+/// Returns the bytes before the trailer, if the version and checksum are valid.
 pub fn checked_content(payload: &[u8]) -> Option<&[u8]> {
     let (summed, sum) = payload.split_last_chunk::<CRC_BYTES>()?;
     let (content, version) = summed.split_last_chunk::<VERSION_BYTES>()?;

@@ -1,21 +1,22 @@
-//! What can be wrong with RDB data, and where.
+//! Errors in RDB data, with their byte offsets.
 
 use std::fmt;
 
 use super::stream::Flaw;
 
-/// What is wrong.
+/// The kind of error in RDB data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The data ends in the middle of something that is at least so many bytes longer. To the stream readers: more has to come.
+    /// The data is truncated by at least `missing` bytes. For the streaming readers, this means that more input is
+    /// needed.
     Incomplete {
         missing: u64,
     },
     Magic,
     Version(u32),
-    /// A byte that begins no length.
+    /// An invalid first byte of a length.
     LengthForm(u8),
-    /// A special encoding where only a length can stand.
+    /// A special encoding where only a length is allowed.
     NotALength(u8),
     StringEncoding(u8),
     StringLength {
@@ -25,26 +26,26 @@ pub enum Reason {
     Lzf,
     /// A collection without elements, which no key can hold.
     Empty,
-    /// A stream whose parts do not fit together.
+    /// An inconsistent stream.
     Stream(Flaw),
-    /// A collection in a packed form that is damaged.
+    /// A corrupt packed collection.
     Packed,
     NotAScore,
-    /// A part of a value of which there is no beginning, or one of another type.
+    /// A continuation part of a value whose first part is missing or has another type.
     PartOfAnother,
-    /// An element stands twice in its collection.
+    /// An element occurs twice in its collection.
     DuplicateElement,
-    /// More bytes than the value takes.
+    /// Extra bytes follow the value.
     Trailing,
-    /// A type of value that cannot be loaded here, or that does not exist.
+    /// An unsupported or unknown value type.
     Type(u8),
-    /// Data that a module keeps beside the keys.
+    /// Auxiliary module data.
     ModuleData {
         id: u64,
     },
     /// Functions in the form of a release candidate of Redis 7.
     OldFunctions,
-    /// Expiry or access time, and then no key.
+    /// An expiry or access time that is not followed by a key.
     NoKey(u8),
     Checksum {
         computed: u64,
@@ -71,7 +72,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Whether another server may well have written this, so that it is no sign of damage.
+    /// Returns whether the data is unsupported here but could be valid output of another server, rather than corrupt.
     pub fn is_unsupported(self) -> bool {
         match self {
             Reason::Type(kind) => super::value::type_name(kind).is_some(),
@@ -84,7 +85,7 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Reason::Incomplete { missing } => write!(f, "the data ends at least {missing} bytes too early"),
-            Reason::Magic => f.write_str("wrong signature, this is no RDB data"),
+            Reason::Magic => f.write_str("wrong signature, this is not RDB data"),
             Reason::Version(version) => write!(f, "can't handle RDB format version {version}"),
             Reason::LengthForm(byte) => write!(f, "no length begins with the byte {byte:#04x}"),
             Reason::NotALength(encoding) => write!(f, "a length was expected, not the special encoding {encoding}"),
@@ -95,8 +96,8 @@ impl fmt::Display for Reason {
             Reason::Stream(flaw) => flaw.fmt(f),
             Reason::Packed => f.write_str("a packed collection is damaged"),
             Reason::PartOfAnother => f.write_str("a part of a value without its beginning"),
-            Reason::NotAScore => f.write_str("a score that is no number"),
-            Reason::DuplicateElement => f.write_str("an element stands twice in its collection"),
+            Reason::NotAScore => f.write_str("a score is not a number"),
+            Reason::DuplicateElement => f.write_str("an element occurs twice in its collection"),
             Reason::Trailing => f.write_str("a value is followed by more bytes"),
             Reason::Type(kind) => match super::value::type_name(kind) {
                 Some(name) => write!(f, "{name} values are not supported (RDB type {kind})"),
@@ -107,12 +108,12 @@ impl fmt::Display for Reason {
             }
             Reason::OldFunctions => f.write_str("functions in a pre-release format are not supported"),
             Reason::NoKey(opcode) => {
-                write!(f, "a key was expected behind its expiry or access time, not {opcode:#04x}")
+                write!(f, "a key was expected after its expiry or access time, not {opcode:#04x}")
             }
             Reason::Checksum { computed, stored } => {
                 write!(f, "CRC error, wrong checksum: the data has {computed:016x}, {stored:016x} was stored with it")
             }
-            Reason::FrameMagic => f.write_str("the snapshot begins with no preamble of frames, or with a damaged one"),
+            Reason::FrameMagic => f.write_str("the snapshot's preamble is missing or damaged"),
             Reason::FrameMark(mark) => write!(f, "no frame begins with the mark {mark:#010x}"),
             Reason::FrameLength { len, max } => write!(f, "frame length {len} exceeds {max}"),
             Reason::FrameChecksum { computed, stored } => {
@@ -133,7 +134,7 @@ impl fmt::Display for Reason {
 
 impl std::error::Error for Reason {}
 
-/// A module's name, nine characters of six bits each, above ten bits of version.
+/// A module ID, displayed as the module's name. It holds nine 6-bit characters above a 10-bit version.
 struct ModuleName(u64);
 
 impl fmt::Display for ModuleName {
@@ -146,7 +147,7 @@ impl fmt::Display for ModuleName {
     }
 }
 
-/// What is wrong, and how many bytes from the start.
+/// An error in RDB data and its byte offset from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Error {
     pub offset: u64,
@@ -172,7 +173,7 @@ mod tests {
         assert_eq!(text, "RDB: at byte 1234: string length 5000000000 exceeds proto-max-bulk-len 536870912");
         assert_eq!(Reason::Type(18).to_string(), "list values are not supported (RDB type 18)");
         assert_eq!(Reason::Type(99).to_string(), "unknown RDB type 99");
-        // As RedisJSON's are.
+        // The module ID of RedisJSON.
         let id = b"ReJSON-RL".iter().fold(0u64, |id, &character| {
             let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
             id << 6 | alphabet.iter().position(|&other| other == character).unwrap() as u64

@@ -1,17 +1,18 @@
-//! Hashes in RDB data.
+//! Reads and writes hashes in RDB data.
 //!
-//! | type | form | since |
+//! | type | encoding | since |
 //! |---|---|---|
-//! | 4 | fields and values one behind the other | 1.2 |
+//! | 4 | a sequence of fields and values | 1.2 |
 //! | 9 | a zipmap | 2.2 |
 //! | 13 | a ziplist | 2.6 |
 //! | 16 | a listpack | 7.0 |
-//! | 24 | the earliest expiry, then for each field its expiry relative to that (0: none, 1: the earliest), field and value | 7.4 |
-//! | 25 | the earliest expiry, then a listpack of field, value and expiry (0: none), those with the earliest expiry first | 7.4 |
-//! | 23 | the same without the earliest expiry | candidates of 7.4 |
-//! | 22 | for each field: field, value, and its expiry in 8 bytes (-1: none). Not what candidates of 7.4 wrote under this number | Valkey 9 |
+//! | 24 | the earliest expiry, then per field: relative expiry (0: none, 1: the earliest), field, value | 7.4 |
+//! | 25 | the earliest expiry, then a listpack of field, value and expiry (0: none), ordered by expiry | 7.4 |
+//! | 23 | type 25 without the earliest expiry | 7.4 release candidates |
+//! | 22 | per field: field, value, 8-byte expiry (-1: none) | Valkey 9 |
 //!
-//! Written are 4 and 16; of a hash in which fields expire 24 and 25, which Redis 7.0 does not know.
+//! The 7.4 release candidates wrote a different format as type 22. Basalt writes types 4 and 16. For hashes with
+//! expiring fields it writes 24 and 25, which Redis 7.0 cannot read.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -36,22 +37,22 @@ const EXPIRING_LISTPACK: u8 = 25;
 
 const EARLIEST_BYTES: usize = 8;
 
-/// Of so many fields duplicates are looked for one by one; of more a table tells.
+/// Up to this many fields, duplicates are found by linear search. Larger hashes use a hash set.
 const FEW_FIELDS: usize = 16;
-/// A buffer that has grown beyond this is given back.
+/// The largest scratch buffer that is kept between calls.
 const KEEP_BYTES: usize = 64 * 1024;
 
 thread_local! {
-    /// For listpacks, which are written as strings.
+    /// A buffer for building listpacks, which are written as strings.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// The byte that the type of a compact hash is written as.
+/// Returns the RDB type byte of a compact hash.
 pub fn type_of_packed(bytes: &[u8]) -> u8 {
     if compact::earliest_expiry(bytes).is_some() { EXPIRING_LISTPACK } else { LISTPACK }
 }
 
-/// The byte that the type of a full hash is written as.
+/// Returns the RDB type byte of a full hash.
 pub fn type_of(hash: &Hash) -> u8 {
     if hash.earliest_expiry().is_some() { EXPIRING } else { PLAIN }
 }
@@ -93,14 +94,14 @@ pub fn write(out: &mut Vec<u8>, hash: &Hash, compression: Compression) {
     hash.iter().for_each(|pair| write_pair(out, pair, earliest_ms, compression));
 }
 
-/// Appends what stands before the number of fields of a full hash.
+/// Appends the earliest expiry of a full hash, if any. It precedes the field count.
 pub fn write_earliest(out: &mut Vec<u8>, hash: &Hash) {
     if let Some(earliest_ms) = hash.earliest_expiry() {
         out.extend_from_slice(&earliest_ms.to_le_bytes());
     }
 }
 
-/// Appends a field of a full hash, of which `earliest_ms` is the earliest expiry.
+/// Appends one field of a full hash. `earliest_ms` is the earliest expiry in the hash.
 #[inline]
 pub fn write_pair(out: &mut Vec<u8>, pair: &Pair, earliest_ms: Option<u64>, compression: Compression) {
     if let Some(earliest_ms) = earliest_ms {
@@ -110,7 +111,7 @@ pub fn write_pair(out: &mut Vec<u8>, pair: &Pair, earliest_ms: Option<u64>, comp
     string::write_bytes(out, pair.value(), compression);
 }
 
-/// Takes a hash off `input`, unseen.
+/// Skips a hash in `input` without decoding it.
 pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     if matches!(kind, EXPIRING | EXPIRING_LISTPACK) {
         take(input, EARLIEST_BYTES)?;
@@ -136,13 +137,13 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
     }
 }
 
-/// Reads a hash off `input`.
+/// Reads a hash from `input`.
 pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let limits = encodings.hash;
     match kind {
         PLAIN | EXPIRING | EXPIRING_VALKEY => read_pairs(kind, input, max_string_bytes, limits),
         EXPIRING_LISTPACK => {
-            // It follows from the expiries.
+            // Skip the earliest expiry, which can be derived from the fields.
             take(input, EARLIEST_BYTES)?;
             read_blob(kind, &string::read_text(input, max_string_bytes)?, limits)
         }
@@ -160,7 +161,7 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
     for _ in 0..count {
         let mut expire_at_ms = match if kind == EXPIRING { length::read_plain(input)? } else { 0 } {
             0 => None,
-            // One is the earliest itself.
+            // The value 1 means the earliest expiry itself.
             ttl => Some(
                 earliest_ms.checked_add(ttl - 1).filter(|at_ms| *at_ms <= MOST_EXPIRE_AT_MS).ok_or(Reason::Packed)?,
             ),
@@ -170,7 +171,7 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
         if kind == EXPIRING_VALKEY {
             expire_at_ms = match u64::from_le_bytes(take_array(input)?) {
                 u64::MAX => None,
-                // Valkey allows later times than are kept here; the last of those is thousands of years away.
+                // Valkey allows later times than Basalt can store. Basalt's maximum is thousands of years away.
                 at_ms if i64::try_from(at_ms).is_ok() => Some(at_ms.clamp(1, MOST_EXPIRE_AT_MS)),
                 _ => return Err(Reason::Packed),
             };
@@ -225,11 +226,11 @@ fn read_items<'a>(
     hash.finish()
 }
 
-/// A hash that is being read.
+/// Builds a hash from the fields being read.
 struct Incoming {
     form: HashEncoding,
     limits: Limits,
-    /// Hashes of the fields of a compact hash that has many.
+    /// Hash codes of the field names, for duplicate detection in a compact hash with many fields.
     seen: HashSet<u64>,
     count: usize,
 }
@@ -240,14 +241,14 @@ enum HashEncoding {
 }
 
 impl Incoming {
-    /// `fields` is what the data announces: nothing is reserved for it.
+    /// Creates an empty builder. `fields` is the untrusted count from the data, so no memory is reserved for it.
     fn new(limits: Limits, fields: u64) -> Self {
         let fits = usize::try_from(fields).is_ok_and(|fields| limits.allow_fields(fields));
         let form = if fits { HashEncoding::Compact(compact::EMPTY.to_vec()) } else { HashEncoding::Full(Hash::new()) };
         Self { form, limits, seen: HashSet::new(), count: 0 }
     }
 
-    /// Takes leave of the compact form if the next field is too long for it.
+    /// Converts to the full encoding if the next field or value is too long for the compact one.
     fn check_lengths(&mut self, field: &[u8], value: &[u8]) {
         if let HashEncoding::Compact(bytes) = &self.form
             && !self.limits.allow(field, value)
@@ -282,7 +283,7 @@ impl Incoming {
     }
 }
 
-/// Whether a compact hash does not have a field, which is the `count`th.
+/// Returns whether `field`, which is field number `count`, is absent from a compact hash.
 fn is_new(bytes: &[u8], seen: &mut HashSet<u64>, count: usize, field: &[u8]) -> bool {
     if count <= FEW_FIELDS {
         return compact::prior(bytes, field).is_none();

@@ -1,11 +1,13 @@
-//! Values of many elements, written down in pieces and put together again: nobody waits for a whole one.
+//! Writes large collections incrementally and reassembles them, so that no single value blocks a shard.
 //!
-//! Two ways
-//! - *whole*: one record in many pieces, for files and for peers that are no Basalt. Nothing else may come between the pieces
-//! - *parts*: many records, each of some of the elements, the further ones behind the byte [`PART`]: for frames. Each is sound by itself, and they go
-//!   to the same key in their order
+//! There are two modes:
+//! - *whole*: one record in many pieces, for files and non-Basalt peers. Nothing else may be written between the
+//!   pieces.
+//! - *parts*: many records with some of the elements each, for frames. Every record after the first starts with the
+//!   byte [`PART`]. Each record is valid by itself, and they are applied to the key in order.
 //!
-//! What is written is a frozen copy of the object (its clone, which shares its nodes), so writes go on meanwhile.
+//! The writer works on a frozen clone of the object, which shares its nodes, so commands can keep modifying the
+//! original.
 
 use super::record::{Access, write_head};
 use super::string::{self, Compression};
@@ -19,13 +21,13 @@ use crate::types::value::{Kind, Value};
 use crate::types::zset::{Zset, compact as compact_zset};
 use crate::types::{Encodings, Object};
 
-/// A record that begins with this byte brings further elements of its key's value. Only in frames.
+/// The first byte of a record that continues its key's value. Used only in frames.
 pub const PART: u8 = 0xf3;
 
-/// From so many elements on a value is written in pieces: fewer take less than a millisecond.
+/// The element count from which a value is written in pieces. Smaller values take less than a millisecond.
 pub const LARGE_ELEMENTS: usize = 2048;
 
-/// Elements between two looks at the length of a piece.
+/// The number of elements written between checks of the piece length.
 const STEP_ELEMENTS: usize = 64;
 
 const LIST: u8 = 1;
@@ -40,40 +42,40 @@ pub enum Pieces {
     Parts,
 }
 
-/// What [`LargeWriter::step`] has written.
+/// The kind of piece that [`LargeWriter::step`] wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// More pieces come, each a record of its own.
+    /// A complete record. More records follow.
     Part,
-    /// More pieces come, of the same record.
+    /// An incomplete record, which the next piece continues.
     Open,
     /// The last piece.
     Last,
 }
 
-/// How far a value is written.
+/// The position of the writer within a value.
 enum WriteCursor {
-    /// A cursor of a walk, a rank or an index.
+    /// A scan cursor, a rank or an index.
     At(u64),
-    /// Blocks from this ID on; `None`: what comes behind them.
+    /// The ID of the next stream block, or `None` for the metadata after the blocks.
     Blocks(Option<Id>),
 }
 
-/// A large value on its way.
+/// An incremental writer for one large value.
 pub struct LargeWriter {
-    /// Expiry and access, before the type.
+    /// The encoded expiry and access fields, which precede the type.
     head: Vec<u8>,
     key: Box<[u8]>,
-    /// `None` once it is given back to be freed.
+    /// The frozen clone, or `None` once it has been handed off to be freed.
     object: Option<Object>,
     pieces: Pieces,
     place: WriteCursor,
     begun: bool,
-    /// For elements before their number is known, and for nodes.
+    /// A buffer for list nodes, and for elements whose count is not known yet.
     scratch: Vec<u8>,
 }
 
-/// Whether a value is worth it.
+/// Returns whether `object` is large enough to be written in pieces.
 pub fn is_large(object: &Object) -> bool {
     object.len() >= LARGE_ELEMENTS
 }
@@ -92,7 +94,7 @@ impl LargeWriter {
 
     /// Appends a piece of about `budget` bytes.
     pub fn step(&mut self, out: &mut Vec<u8>, budget: usize) -> Piece {
-        // Taken out, as its elements are read while the rest of this changes.
+        // Move the object out, so that it can be read while `self` is mutated.
         let Some(object) = self.object.take() else { return Piece::Last };
         let parts = self.pieces == Pieces::Parts;
         if !self.begun || parts {
@@ -123,7 +125,7 @@ impl LargeWriter {
             Object::Stream(_) => STREAM_LISTPACKS_2,
         });
         string::write_bytes(out, &self.key, Compression::None);
-        // Each part says it of the whole.
+        // Every part carries the earliest expiry of the whole value.
         match object {
             Object::Hash(hash) => hash::write_earliest(out, hash),
             Object::Set(set) => set::write_earliest(out, set),
@@ -138,7 +140,7 @@ impl LargeWriter {
         }
     }
 
-    /// The elements of one part behind their number. Whether there are more.
+    /// Appends the element count and the elements of one part. Returns whether more elements remain.
     fn part(&mut self, out: &mut Vec<u8>, object: &Object, budget: usize) -> bool {
         if let (Object::Stream(stream), WriteCursor::Blocks(Some(from))) = (object, &mut self.place) {
             let next = stream::write_part(out, stream, *from, budget, Compression::None);
@@ -159,7 +161,7 @@ impl LargeWriter {
         more
     }
 
-    /// More of a record that is one. Whether there is more.
+    /// Appends the next piece of a single record. Returns whether more remains.
     fn go_on(&mut self, out: &mut Vec<u8>, object: &Object, budget: usize) -> bool {
         let enough = out.len() + budget;
         let mut more = true;
@@ -193,7 +195,7 @@ impl LargeWriter {
         more
     }
 
-    /// Appends a few elements. How many, and whether there are more.
+    /// Appends a few elements. Returns their number and whether more remain.
     fn some_elements(&mut self, out: &mut Vec<u8>, object: &Object) -> (u64, bool) {
         let WriteCursor::At(at) = &mut self.place else { return (0, false) };
         let mut count = 0;
@@ -247,11 +249,11 @@ impl Drop for LargeWriter {
 
 impl std::fmt::Debug for LargeWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:?} on its way", self.object)
+        write!(f, "{:?} being written", self.object)
     }
 }
 
-/// The object that a compact collection becomes, to take further elements in.
+/// Converts a compact collection to a full object, so that more elements can be appended.
 pub fn unpacked(kind: Kind, bytes: &[u8], encodings: &Encodings) -> Object {
     match kind {
         Kind::List => Object::List(List::from_compact(bytes, encodings.list_plain_ends)),
@@ -262,7 +264,7 @@ pub fn unpacked(kind: Kind, bytes: &[u8], encodings: &Encodings) -> Object {
     }
 }
 
-/// Adds the elements of a part to what came before it.
+/// Appends the elements of `part` to the object built from the earlier parts.
 pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Result<(), Reason> {
     match (object, part) {
         (Object::Set(set), Value::Packed(Kind::Set, bytes)) => add_members(set, SetRef::Compact(bytes)),

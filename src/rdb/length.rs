@@ -1,5 +1,5 @@
-//! Lengths in RDB data: 6 or 14 bits in the first byte or two, or a marker byte and 32 or 64 bits, big-endian; or, in place of a
-//! length, six bits that name a special encoding.
+//! The RDB length encoding: 6 or 14 bits in the first one or two bytes, or a marker byte followed by 32 or 64 bits,
+//! big-endian. In place of a length, six bits can name a special encoding.
 
 use super::{Reason, take_array};
 
@@ -9,11 +9,11 @@ const MARK_14_BITS: u8 = 0x40;
 const MARK_ENCODING: u8 = 0xc0;
 const LOW_6_BITS: u8 = 0x3f;
 
-/// What stands where a length may stand.
+/// A decoded length field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
     Plain(u64),
-    /// No length: what follows is encoded in this special way.
+    /// A special encoding for the data that follows, instead of a length.
     Encoding(u8),
 }
 
@@ -33,13 +33,13 @@ pub fn write(out: &mut Vec<u8>, len: u64) {
     }
 }
 
-/// Appends the mark of a special encoding, which is below 64.
+/// Appends the marker for a special encoding, which must be below 64.
 pub fn write_encoding(out: &mut Vec<u8>, encoding: u8) {
     debug_assert!(encoding <= LOW_6_BITS);
     out.push(MARK_ENCODING | encoding);
 }
 
-/// Reads a length, or the mark of a special encoding, off `input`.
+/// Reads a length or a special encoding marker from `input`.
 #[inline]
 pub fn read(input: &mut &[u8]) -> Result<Length, Reason> {
     let [first] = take_array(input)?;
@@ -59,7 +59,7 @@ pub fn read(input: &mut &[u8]) -> Result<Length, Reason> {
     Ok(Length::Plain(plain))
 }
 
-/// Reads what has to be a length off `input`.
+/// Reads a length from `input`, rejecting special encodings.
 pub fn read_plain(input: &mut &[u8]) -> Result<u64, Reason> {
     match read(input)? {
         Length::Plain(len) => Ok(len),

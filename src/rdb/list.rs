@@ -1,11 +1,11 @@
-//! Lists in RDB data: nodes of listpacks (type 18) are written; read is also what older versions wrote.
+//! Reads and writes lists in RDB data. Basalt writes listpack nodes (type 18) and also reads the older types.
 //!
-//! | type | since | a count, and as many |
+//! | type | since | contents |
 //! |---|---|---|
-//! | 1 | 1.0 | elements, each a string |
-//! | 10 | 2.6 | (no count) one ziplist |
-//! | 14 | 3.2 | ziplists |
-//! | 18 | 7.0 | nodes: a kind, and the string of a listpack or of one large element |
+//! | 1 | 1.0 | a count, then one string per element |
+//! | 10 | 2.6 | one ziplist |
+//! | 14 | 3.2 | a count, then the ziplists |
+//! | 18 | 7.0 | a count, then per node: its kind, and a string holding a listpack or one large element |
 
 use super::packed_read::ListNode;
 use super::string::{self, Compression};
@@ -20,7 +20,7 @@ const ZIPLIST: u8 = 10;
 const QUICKLIST: u8 = 14;
 pub const QUICKLIST_2: u8 = 18;
 
-/// How many parts a value of a type has.
+/// Reads the number of elements or nodes in a list of type `kind`.
 fn parts(kind: u8, input: &mut &[u8]) -> Result<u64, Reason> {
     match kind {
         ZIPLIST => Ok(1),
@@ -29,7 +29,7 @@ fn parts(kind: u8, input: &mut &[u8]) -> Result<u64, Reason> {
     }
 }
 
-/// Takes a list off `input`, unseen.
+/// Skips a list in `input` without decoding it.
 pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     for _ in 0..parts(kind, input)? {
         if kind == QUICKLIST_2 {
@@ -40,7 +40,7 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
     Ok(())
 }
 
-/// Reads a list off `input`.
+/// Reads a list from `input`.
 pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let mut list = List::new(encodings.list_plain_ends);
     for _ in 0..parts(kind, input)? {
@@ -59,7 +59,7 @@ pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Enco
     if list.is_empty() { Err(Reason::Empty) } else { Ok(value_of(list, encodings.list)) }
 }
 
-/// A list that is complete, as a value.
+/// Converts a fully loaded list to a value, using the compact encoding if possible.
 pub fn value_of(mut list: List, limit: Limit) -> Value {
     list.after_loading(limit);
     if list.may_be_compact() {
@@ -79,7 +79,7 @@ pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     string::write_bytes(out, &node, compression);
 }
 
-/// Redis's number for a node that is a listpack.
+/// Redis's node kind for a listpack.
 const PACKED_NODE: u64 = 2;
 
 /// Appends a full list.

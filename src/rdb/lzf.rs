@@ -1,14 +1,17 @@
-//! LZF, the compression of strings in RDB data.
+//! LZF compression, which RDB uses for strings.
 //!
-//! The format: a control byte below 32 starts a run of that many literal bytes and one; any other is a copy of earlier output,
-//! its top three bits the length less 2 (7: the next byte is added to it), its low five bits and one more byte the distance less 1.
+//! A control byte `n` below 32 starts a run of `n + 1` literal bytes. Any other control byte starts a copy of earlier
+//! output. Its top three bits are the length minus 2 (if 7, the next byte is added). Its low five bits and one more
+//! byte are the distance minus 1.
 //!
 //! Invariants
-//! - decompression writes exactly the announced number of bytes or fails; a copy never reaches in front of the output
-//! - compression finds the same copies as the liblzf that Redis builds (64 Ki slots, the "very fast" setting), so payloads are equal byte
-//!   for byte: hence the odd hash, the position 0 that is never copied from, and the copies that stop short of a near end
+//! - Decompression writes exactly the declared number of bytes or fails. A copy never reads before the start of the
+//!   output.
+//! - Compression finds the same matches as liblzf in Redis (64 Ki slots, "very fast" setting), so payloads are
+//!   byte-identical. This explains the odd hash, why position 0 is never matched, and why copies stop short of the end
+//!   of the input.
 
-/// The longest run of literals, and of a copy; the farthest copy.
+/// The longest literal run, the longest copy and the largest copy distance.
 const MAX_LITERALS: usize = 1 << 5;
 const MAX_COPY: usize = (1 << 8) + (1 << 3);
 const MAX_DISTANCE: usize = 1 << 13;
@@ -16,20 +19,20 @@ const MAX_DISTANCE: usize = 1 << 13;
 const SLOT_BITS: u32 = 16;
 const SLOTS: usize = 1 << SLOT_BITS;
 
-/// The most output bytes that one input byte can stand for: three bytes copy [`MAX_COPY`].
+/// The largest expansion ratio: three input bytes can copy [`MAX_COPY`] bytes.
 pub const MAX_EXPANSION: u64 = MAX_COPY as u64 / 3;
 
-/// Compresses with a table of recent positions that is kept from one call to the next.
+/// An LZF compressor that reuses its table of recent positions between calls.
 pub struct Compressor {
-    /// For each hash, where bytes with that hash were last seen: their position plus `base`. What is not above `base` is from
-    /// an earlier input, or is position 0.
+    /// For each hash, the last position with that hash, plus `base`. Entries not above `base` are from an earlier input
+    /// or are position 0.
     slots: Box<[u32; SLOTS]>,
     base: u32,
     /// The last output.
     out: Vec<u8>,
 }
 
-/// Room for output beyond this is not kept from one call to the next.
+/// The largest output buffer that is kept between calls.
 const KEEP_BYTES: usize = 64 * 1024;
 
 impl Default for Compressor {
@@ -40,7 +43,7 @@ impl Default for Compressor {
 }
 
 impl Compressor {
-    /// `input` compressed to `max_len` bytes or less; `None` if that cannot be done.
+    /// Compresses `input`. Returns `None` if the result would exceed `max_len` bytes.
     pub fn compress(&mut self, input: &[u8], max_len: usize) -> Option<&[u8]> {
         if input.is_empty() || max_len == 0 {
             return None;
@@ -56,7 +59,7 @@ impl Compressor {
         fits.then_some(&self.out[..])
     }
 
-    /// Makes `base + len` representable, forgetting all positions when they have used up the range.
+    /// Ensures that `base + len` fits in a `u32`, clearing the table if necessary.
     fn make_room(&mut self, len: usize) -> Option<()> {
         let len = u32::try_from(len).ok()?;
         if self.base.checked_add(len).is_none() {
@@ -67,7 +70,7 @@ impl Compressor {
     }
 }
 
-/// The compressed bytes, the last of which are a run of literals still being written behind its control byte.
+/// The compressed output. It ends with an open literal run, whose control byte is filled in later.
 struct Output<'a> {
     bytes: &'a mut Vec<u8>,
     max_len: usize,
@@ -96,7 +99,7 @@ impl Output<'_> {
         self.literals = 0;
     }
 
-    /// Writes the run's control byte, or takes it back if the run is empty.
+    /// Writes the run's control byte, or removes it if the run is empty.
     fn end_run(&mut self) {
         if self.literals == 0 {
             self.bytes.pop();
@@ -126,7 +129,7 @@ impl Output<'_> {
         self.bytes.len() < self.max_len
     }
 
-    /// Room for the literals at the end, of which there are at most three.
+    /// Returns whether the final literals fit. There are at most three.
     fn has_room_for_end(&self) -> bool {
         self.bytes.len() + 3 <= self.max_len
     }
@@ -141,7 +144,7 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    /// Whether the output fits.
+    /// Compresses the input and returns whether the output fits.
     fn run(mut self) -> bool {
         let last_start = self.input.len().saturating_sub(2);
         while self.at < last_start {
@@ -169,7 +172,8 @@ impl Encoder<'_> {
         true
     }
 
-    /// The earlier position in reach that has the same three bytes as the current one, which takes its slot.
+    /// Records the current position in the table. Returns the position that it replaces, if that is in range and starts
+    /// with the same three bytes.
     fn find_and_remember(&mut self) -> Option<usize> {
         let before = std::mem::replace(&mut self.slots[self.slot_of(self.at)], self.base + self.at as u32);
         let earlier = before.checked_sub(self.base).filter(|&position| position > 0)? as usize;
@@ -181,7 +185,7 @@ impl Encoder<'_> {
         let len = self.copy_len(earlier);
         self.out.push_copy(self.at - earlier, len);
         self.at += len;
-        // Of the positions passed over, only the last two are remembered.
+        // Record only the last two of the skipped positions.
         if self.at < self.input.len() - 2 {
             for position in [self.at - 2, self.at - 1] {
                 self.slots[self.slot_of(position)] = self.base + position as u32;
@@ -189,8 +193,8 @@ impl Encoder<'_> {
         }
     }
 
-    /// How many bytes are equal from `earlier` and from the current position on, up to the limit that liblzf's loops amount to: two
-    /// short of the input's end, unless one of the lengths tried without looking at the end is longer.
+    /// Returns the match length between `earlier` and the current position, with liblzf's limit. The limit is two bytes
+    /// before the end of the input, except for the lengths that liblzf tries without checking for the end.
     fn copy_len(&self, earlier: usize) -> usize {
         let rest = &self.input[self.at..];
         let bound = (rest.len() - 2).min(MAX_COPY);
@@ -206,7 +210,7 @@ impl Encoder<'_> {
     }
 }
 
-/// The `len` bytes that `input` stands for; `None` if it stands for fewer, for more, or for nothing.
+/// Decompresses `input`. Returns `None` if it is invalid or does not expand to exactly `len` bytes.
 pub fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
     if len as u64 > input.len() as u64 * MAX_EXPANSION {
         return None;
@@ -242,12 +246,12 @@ pub fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
     (out.len() == len).then_some(out)
 }
 
-/// Appends `count` bytes that begin `distance` bytes before the end, and may overlap it.
+/// Appends `count` bytes starting `distance` bytes before the end of `out`. The source may overlap the appended bytes.
 fn append_copy(out: &mut Vec<u8>, distance: usize, count: usize) -> Option<()> {
     let from = out.len().checked_sub(distance)?;
     let mut left = count;
     while left > 0 {
-        // Each pass doubles what there is to repeat.
+        // Each pass doubles the bytes available for copying.
         let piece = left.min(out.len() - from);
         out.extend_from_within(from..from + piece);
         left -= piece;

@@ -1,14 +1,17 @@
-//! Redis's RDB format: how values are written down for DUMP, files and replicas.
+//! Redis's RDB format, which serializes values for DUMP, snapshot files and replicas.
 //!
-//! Guarantees: what is written is byte for byte what Redis 7.0 writes for the same value; what is read may be anything: it is
-//! refused or understood, without a panic and without memory beyond what the bytes at hand can stand for.
+//! Invariants
+//! - Output is byte-identical to that of Redis 7.0 for the same value.
+//! - Input is untrusted. It is decoded or rejected without a panic, and allocation is bounded by what the received
+//!   bytes can expand to.
 //!
-//! What there is
-//! - [`write_record`] appends one key to a run of records; [`Records`] reads such a run back, [`Record::decode`] its values
-//! - [`StreamWriter`] puts runs of records together to a stream or file that any Redis from 7.0 on loads
-//! - [`Reader`] takes such a stream, of versions 1 to 14 or of Valkey 9, in any pieces
-//! - [`frame`] is what two Basalts exchange instead: runs of records in compressed frames, opened on the cores they go to
-//! - [`dump`] and [`restore`] are the payloads of the commands of that name
+//! Entry points
+//! - [`write_record`] appends one key to a batch of records. [`Records`] reads a batch, and [`Record::decode`] decodes
+//!   a value.
+//! - [`StreamWriter`] combines batches into a stream or file that Redis 7.0 and later can load.
+//! - [`Reader`] reads such a stream in arbitrary chunks. It supports versions 1 to 14 and Valkey 9.
+//! - [`frame`] is the format between two Basalt nodes: compressed batches that the receiving shards decode.
+//! - [`dump`] and [`restore`] handle the payloads of DUMP and RESTORE.
 //!
 //! Knows nothing of connections, files or commands.
 
@@ -49,13 +52,13 @@ pub const WRITE_VERSION: u16 = 10;
 /// The newest version that is read.
 pub const MAX_READ_VERSION: u16 = 14;
 
-/// The value that all of `bytes` are, with strings of at most `max_string_bytes`.
+/// Decodes all of `bytes` as one value, allowing strings of at most `max_string_bytes`.
 pub fn decode_value(kind: u8, mut bytes: &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let value = value::read(kind, &mut bytes, max_string_bytes, encodings)?;
     if bytes.is_empty() { Ok(value) } else { Err(Reason::Trailing) }
 }
 
-/// Takes the first `len` bytes off `input`.
+/// Consumes and returns the first `len` bytes of `input`.
 #[inline]
 pub fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8], Reason> {
     let Some((taken, rest)) = input.split_at_checked(len) else {
@@ -65,7 +68,7 @@ pub fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8], Reason> {
     Ok(taken)
 }
 
-/// Takes the first `N` bytes off `input`, as an array.
+/// Consumes the first `N` bytes of `input` and returns them as an array.
 #[inline]
 pub fn take_array<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], Reason> {
     let Some((taken, rest)) = input.split_first_chunk() else {

@@ -1,14 +1,14 @@
-//! An RDB stream, read as it arrives.
+//! An incremental reader for RDB streams.
 //!
 //! Invariants
-//! - an item is given out when all of its bytes are there: from the bytes at hand if it lies in them whole, else from a copy that grows as
-//!   the bytes arrive, whatever length the data claims
-//! - what has arrived of a large item is gone through again only when it has grown by half, so that an item costs a few times its length, in however
-//!   many pieces and elements it comes. It may then be given out late: [`Reader::drain`] has what is left when nothing more comes
-//! - every byte up to the end mark goes into the checksum once
-//! - behind the end nothing is taken: what is left of the input belongs to whatever follows
+//! - An item is returned once all its bytes have arrived. It borrows from the input if it lies within one chunk.
+//!   Otherwise it is buffered, and the buffer grows with the bytes received, whatever length the data claims.
+//! - A large incomplete item is parsed again only after it has grown by half, so the total work is a small multiple of
+//!   its length. It may therefore be returned late, and [`Reader::drain`] returns what remains at the end of the input.
+//! - Every byte up to the end marker is checksummed exactly once.
+//! - Input after the end of the stream is not consumed.
 //!
-//! Knows nothing of where the bytes come from, nor of databases and keys that exist.
+//! Knows nothing of the source of the bytes, or of existing databases and keys.
 
 use super::crc::Crc64;
 use super::large::PART;
@@ -28,45 +28,46 @@ pub(super) const RESIZE: u8 = 0xfb;
 pub(super) const SELECT_DB: u8 = 0xfe;
 pub(super) const END: u8 = 0xff;
 
-/// What every stream begins with, before its version in four digits.
+/// The start of every stream, followed by a four-digit version.
 pub(super) const SIGNATURE: &[u8; 5] = b"REDIS";
 const VERSION_DIGITS: usize = 4;
-/// Since Valkey 9, before a version in three digits. Version 80 is version 11 with a hash whose fields expire.
+/// The signature since Valkey 9, followed by a three-digit version. Version 80 is version 11 plus hashes with expiring
+/// fields.
 const VALKEY_SIGNATURE: &[u8; 6] = b"VALKEY";
 pub(super) const VALKEY_VERSION: u32 = 80;
-/// Enough for [`has_signature`].
+/// The number of bytes that [`has_signature`] needs.
 pub const SIGNATURE_BYTES: usize = VALKEY_SIGNATURE.len();
 
 /// The first version with a checksum at the end.
 const CHECKSUM_SINCE: u32 = 5;
 const END_MARK_BYTES: usize = 1;
 
-/// Room for an item that came in pieces is not kept beyond this.
+/// The buffer capacity that is kept between items that span chunks.
 const KEEP_BYTES: usize = 64 << 10;
 
-/// Up to this length an item is gone through again as soon as what it lacked at least has arrived.
+/// An incomplete item shorter than this is parsed again as soon as the bytes known to be missing have arrived.
 const SHORT_BYTES: usize = 1 << 10;
 
-/// One thing in a stream.
+/// An item in an RDB stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item<'a> {
     /// The first item.
     Version(u32),
-    /// Something the writer tells of itself.
+    /// A metadata field from the writer.
     Aux { key: Text<'a>, value: Text<'a> },
     /// The records that follow are in this database.
     SelectDb(u64),
-    /// About how many keys the database has, and how many of them expire.
+    /// The approximate number of keys in the database, and of keys with an expiry.
     Resize { keys: u64, expires: u64 },
-    /// The same of a slot.
+    /// The approximate number of keys in a slot, and of keys with an expiry.
     SlotInfo { slot: u64, keys: u64, expires: u64 },
     /// Valkey was importing slots when it wrote this.
     SlotImport,
-    /// A library of functions.
+    /// A function library.
     FunctionLibrary { code: Text<'a> },
-    /// A key, and how many bytes of the stream are before it.
+    /// A key and its byte offset in the stream.
     Record { offset: u64, record: Record<'a> },
-    /// The last item. The checksum was right, or there is none.
+    /// The last item. The checksum was valid or absent.
     End,
 }
 
@@ -97,32 +98,33 @@ enum State {
 pub struct Reader {
     max_string_bytes: u64,
     progress: Progress,
-    /// What has arrived of items that did not arrive whole. Up to `given`, it has been given out.
+    /// The buffer for items that span chunks. Its first `consumed` bytes have already been returned.
     held: Vec<u8>,
     given: usize,
-    /// Bytes that what is held lacks before it is worth going through; 0 when nothing is.
+    /// The number of bytes to buffer before the next parse attempt, or 0 if none are needed.
     missing: u64,
 }
 
-/// How far the stream has been given out.
+/// The state of the stream after the last returned item.
 struct Progress {
     state: State,
     offset: u64,
-    /// `None` if it is of no interest.
+    /// The running checksum, or `None` if verification is off.
     checksum: Option<Crc64>,
 }
 
 impl Reader {
-    /// A reader that refuses strings beyond `max_string_bytes`, and with `verify` (`rdbchecksum`) streams with a wrong checksum.
+    /// Creates a reader that rejects strings over `max_string_bytes`. With `verify` (`rdbchecksum`), it also rejects a
+    /// wrong checksum.
     pub fn new(max_string_bytes: u64, verify: bool) -> Reader {
         let progress = Progress { state: State::Signature, offset: 0, checksum: verify.then(Crc64::new) };
         Reader { max_string_bytes, progress, held: Vec::new(), given: 0, missing: 0 }
     }
 
-    /// Takes the next item off `input`, which goes on where the last input ended. `None`: all of the input is taken, or the stream has ended,
-    /// and what is left of the input is not part of it.
+    /// Consumes the next item from `input`, which continues the previous input. Returns `None` if all input was
+    /// consumed, or if the stream has ended and the remaining input is not part of it.
     ///
-    /// An error is final.
+    /// Errors are fatal.
     #[inline]
     pub fn next<'a, 'b: 'a>(&'a mut self, input: &mut &'b [u8]) -> Result<Option<Item<'a>>, Error> {
         if self.progress.state == State::Ended || input.is_empty() {
@@ -147,7 +149,7 @@ impl Reader {
         }
     }
 
-    /// The next item of what has arrived already, when no more bytes come. `None`: there is none that is whole.
+    /// Returns the next buffered item after the input has ended, or `None` if no complete item remains.
     pub fn drain(&mut self) -> Result<Option<Item<'_>>, Error> {
         if self.progress.state == State::Ended || !self.holds() {
             return Ok(None);
@@ -158,13 +160,13 @@ impl Reader {
         }
     }
 
-    /// Whether the next item begins in what is held.
+    /// Returns whether the next item starts in the buffer.
     #[inline]
     fn holds(&self) -> bool {
         self.given < self.held.len()
     }
 
-    /// Keeps the beginning of an item.
+    /// Buffers the start of an incomplete item.
     fn hold(&mut self, bytes: &[u8], missing: u64) {
         self.held.clear();
         self.held.shrink_to(KEEP_BYTES);
@@ -173,7 +175,7 @@ impl Reader {
         self.missing = missing;
     }
 
-    /// The next item, whose beginning is held.
+    /// Continues reading an item that starts in the buffer.
     fn next_held<'a>(&'a mut self, input: &mut &[u8]) -> Result<Option<Item<'a>>, Error> {
         let all = *input;
         loop {
@@ -186,7 +188,7 @@ impl Reader {
                         self.missing = if length < SHORT_BYTES as u64 { missing } else { missing.max(length / 2) };
                     }
                     Ok(length) => {
-                        // What was taken beyond the item goes back, as far as it is still at hand.
+                        // Return the bytes after the item to `input`, as far as they came from this chunk.
                         let beyond = self.held.len() - self.given - length;
                         let back = beyond.min(all.len() - input.len());
                         *input = &all[all.len() - input.len() - back..];
@@ -207,20 +209,20 @@ impl Reader {
         }
     }
 
-    /// The length of the item that is held.
+    /// Returns the length of the buffered item.
     fn parse_held(&self) -> Result<usize, Reason> {
         self.item_length(&self.held[self.given..])
     }
 
-    /// The length of the next item, which `bytes` begin with. Who has all of the data at hand asks this first, so that [`Self::next`] need not keep a copy of what is
-    /// not whole.
+    /// Returns the length of the next item, which starts at `bytes`. A caller that has all the data in memory can check
+    /// this first, so that [`Self::next`] does not copy an incomplete item.
     pub fn item_length(&self, bytes: &[u8]) -> Result<usize, Reason> {
         let mut rest = bytes;
         self.progress.parse(&mut rest, self.max_string_bytes)?;
         Ok(bytes.len() - rest.len())
     }
 
-    /// Gives out the item that is held, or says what is wrong with it.
+    /// Returns the buffered item or its parse error.
     fn give_held(&mut self) -> Result<Item<'_>, Error> {
         let held = &self.held[self.given..];
         let mut rest = held;
@@ -236,17 +238,17 @@ impl Reader {
         }
     }
 
-    /// Whether [`Item::End`] was given out.
+    /// Returns whether [`Item::End`] has been returned.
     pub fn has_ended(&self) -> bool {
         self.progress.state == State::Ended
     }
 
-    /// Bytes that were taken so far.
+    /// Returns the number of bytes consumed so far.
     pub fn offset(&self) -> u64 {
         self.progress.offset + (self.held.len() - self.given) as u64
     }
 
-    /// To be asked when no more bytes come and [`Reader::drain`] has given out what there was: an error unless the stream has ended.
+    /// Call at the end of the input, after [`Reader::drain`] has returned all items. Fails unless the stream has ended.
     pub fn finish(&self) -> Result<(), Error> {
         if self.has_ended() && self.holds() {
             return Err(self.progress.error(0, Reason::Trailing));
@@ -259,7 +261,7 @@ impl Reader {
 }
 
 impl Progress {
-    /// Takes the next item off `input`.
+    /// Parses the next item from `input`.
     #[inline]
     fn parse<'a>(&self, input: &mut &'a [u8], max: u64) -> Result<Item<'a>, Reason> {
         match self.state {
@@ -277,7 +279,7 @@ impl Progress {
         }
     }
 
-    /// The item of these bytes is given out.
+    /// Advances past `item`, whose encoding is `bytes`.
     #[inline]
     fn advance(&mut self, bytes: &[u8], item: &Item<'_>) -> Result<(), Error> {
         match item {
@@ -302,26 +304,26 @@ impl Progress {
         }
     }
 
-    /// Compares the checksum with the one behind the end mark.
+    /// Compares the computed checksum with the one after the end marker.
     fn verify(&mut self, end: &[u8]) -> Result<(), Error> {
         let (mark, stored) = end.split_at(END_MARK_BYTES);
         let (Some(checksum), Some(stored)) = (&mut self.checksum, stored.first_chunk()) else { return Ok(()) };
         checksum.update(mark);
         let (computed, stored) = (checksum.finish(), u64::from_le_bytes(*stored));
-        // The writer had them turned off.
+        // Zero means that the writer had checksums turned off.
         if stored == 0 || computed == stored {
             return Ok(());
         }
         Err(self.error(END_MARK_BYTES, Reason::Checksum { computed, stored }))
     }
 
-    /// An error so many bytes into the item that comes next.
+    /// Returns an error at offset `at` within the next item.
     fn error(&self, at: usize, reason: Reason) -> Error {
         Error { offset: self.offset + at as u64, reason }
     }
 }
 
-/// Whether a file that begins with these bytes has RDB data.
+/// Returns whether `bytes` starts with an RDB signature.
 pub fn has_signature(bytes: &[u8]) -> bool {
     bytes.starts_with(SIGNATURE) || bytes.starts_with(VALKEY_SIGNATURE)
 }
@@ -343,7 +345,7 @@ fn parse_signature(input: &mut &[u8]) -> Result<u32, Reason> {
     if versions.contains(&version) { Ok(version) } else { Err(Reason::Version(version)) }
 }
 
-/// Takes an item other than a record off `input`.
+/// Parses an item other than a record from `input`.
 fn parse_other<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Result<Item<'a>, Reason> {
     let [opcode] = take_array(input)?;
     Ok(match opcode {
@@ -376,7 +378,7 @@ fn parse_other<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Result<Item<
     })
 }
 
-/// The name in the first line of a library of functions: `#!lua name=mylib`.
+/// Returns the name from the first line of a function library, such as `#!lua name=mylib`.
 pub fn library_name(code: &[u8]) -> Option<&[u8]> {
     let line = code.split(|&byte| byte == b'\n').next()?;
     line.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name="))

@@ -1,6 +1,7 @@
-//! Keys with their values, one behind the other: `[0xfd seconds | 0xfc milliseconds][0xf8 idle][0xf9 frequency][type][key][value]`.
+//! RDB records, each a key with its value: `[0xfd seconds | 0xfc milliseconds][0xf8 idle][0xf9
+//! frequency][type][key][value]`.
 //!
-//! A run of records is the same in files, in streams to replicas and in frames.
+//! A batch of records has the same encoding in files, in streams to replicas and in frames.
 
 use super::large::PART;
 use super::string::{self, Compression, Text};
@@ -13,10 +14,10 @@ const FREQUENCY: u8 = 0xf9;
 const EXPIRY_MS: u8 = 0xfc;
 const EXPIRY_S: u8 = 0xfd;
 
-/// The bytes from here on are no types of values.
+/// The lowest byte that is an opcode rather than a value type.
 pub(super) const FIRST_OPCODE: u8 = 0xf4;
 
-/// When or how often a key was accessed, as far as the data says.
+/// The recorded access time or frequency of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Access {
     #[default]
@@ -26,7 +27,7 @@ pub enum Access {
     Frequency(u8),
 }
 
-/// Appends a key. Allocates nothing but what `out` needs to grow.
+/// Appends the record for one key. Allocates only to grow `out`.
 #[inline]
 pub fn write_record<'a>(
     out: &mut Vec<u8>,
@@ -43,7 +44,7 @@ pub fn write_record<'a>(
     value::write(out, value, compression);
 }
 
-/// What stands before the type.
+/// Appends the expiry and access fields, which precede the type.
 #[inline]
 pub(super) fn write_head(out: &mut Vec<u8>, expire_at_ms: Option<u64>, access: Access) {
     if let Some(at_ms) = expire_at_ms {
@@ -60,24 +61,24 @@ pub(super) fn write_head(out: &mut Vec<u8>, expire_at_ms: Option<u64>, access: A
     }
 }
 
-/// A key as it was read, its value not decoded yet.
+/// A parsed record whose value is not decoded yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     pub key: Text<'a>,
-    /// Unix time; 0 if it was before that.
+    /// The expiry as Unix time. Times before 1970 become 0.
     pub expire_at_ms: Option<u64>,
     pub access: Access,
-    /// The RDB type of the value, one that [`Record::decode`] knows.
+    /// The RDB type of the value, which [`Record::decode`] supports.
     pub kind: u8,
     pub value: &'a [u8],
-    /// The value goes on where that of an earlier record of the same key ended.
+    /// Whether the value continues an earlier record of the same key.
     pub part: bool,
-    /// The whole record, for [`Records`] elsewhere.
+    /// The encoded record, which can be forwarded and read again with [`Records`].
     pub raw: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    /// Takes a record off `input`.
+    /// Reads a record from `input`.
     pub fn read(input: &mut &'a [u8], max_string_bytes: u64) -> Result<Record<'a>, Reason> {
         let all = *input;
         let (mut expire_at_ms, mut access) = (None, Access::Unknown);
@@ -105,18 +106,18 @@ impl<'a> Record<'a> {
         Ok(Record { key, expire_at_ms, access, kind, value, part, raw: &all[..all.len() - input.len()] })
     }
 
-    /// Whether a record begins with this byte.
+    /// Returns whether `byte` starts a record.
     pub(super) fn begins_with(byte: u8) -> bool {
         byte < FIRST_OPCODE || matches!(byte, IDLE | FREQUENCY | EXPIRY_MS | EXPIRY_S)
     }
 
-    /// The value.
+    /// Decodes the value.
     pub fn decode(&self, max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
         super::decode_value(self.kind, self.value, max_string_bytes, encodings)
     }
 }
 
-/// A run of records, one after the other. Nothing comes after an error.
+/// An iterator over a batch of records. It ends after an error.
 pub struct Records<'a> {
     rest: &'a [u8],
     max_string_bytes: u64,
@@ -127,7 +128,7 @@ impl<'a> Records<'a> {
         Records { rest: bytes, max_string_bytes }
     }
 
-    /// Bytes that are still to be read.
+    /// Returns the number of unread bytes.
     pub fn rest(&self) -> usize {
         self.rest.len()
     }

@@ -1,13 +1,14 @@
-//! Sets in RDB data, by type byte:
+//! Reads and writes sets in RDB data.
 //!
-//! | type | form | written |
+//! | type | encoding | written |
 //! |---|---|---|
-//! | 2 | the members one behind the other | for all but compact sets of integers |
-//! | 11 | an intset, as a string | for those |
-//! | 20 | a listpack, as a string | never: Redis 7.0 does not know it |
-//! | 35 | the earliest expiry, then each member after its expiry relative to that (0: none, 1: the earliest), meant to be Redis 8.12's, but not tried with it | if members expire |
+//! | 2 | a sequence of members | for all sets except compact sets of integers |
+//! | 11 | an intset, as a string | for compact sets of integers |
+//! | 20 | a listpack, as a string | never, because Redis 7.0 cannot read it |
+//! | 35 | the earliest expiry, then per member: relative expiry (0: none, 1: the earliest), member | if members expire |
 //!
-//! What is read gets the form that the limits of this node ask for, as in Redis 7.2.
+//! Type 35 is meant to match Redis 8.12, but has not been tested against it. As in Redis 7.2, this node's limits decide
+//! the in-memory encoding of a loaded set.
 
 use super::packed_read::{Intset, Listpack};
 use super::string::{self, Compression};
@@ -19,18 +20,18 @@ use crate::types::set::{Draft, Set, SetRef};
 use crate::types::value::{Kind, Value};
 use crate::types::{Encodings, Object};
 
-/// Members one behind the other.
+/// A sequence of members.
 const PLAIN: u8 = 2;
 const INTSET: u8 = 11;
 const LISTPACK: u8 = 20;
 pub const EXPIRING: u8 = 35;
 
-/// The byte that the type of a full set is written as.
+/// Returns the RDB type byte of a full set.
 pub fn type_of(set: &Set) -> u8 {
     if set.earliest_expiry().is_some() { EXPIRING } else { PLAIN }
 }
 
-/// The byte that the type of a compact set is written as.
+/// Returns the RDB type byte of a compact set.
 pub fn type_of_packed(bytes: &[u8]) -> u8 {
     if compact::is_integers(bytes) { INTSET } else { PLAIN }
 }
@@ -55,7 +56,7 @@ pub fn write(out: &mut Vec<u8>, set: &Set, compression: Compression) {
     set.iter().for_each(|member| write_member(out, set, member, compression));
 }
 
-/// Appends what stands before the number of members of a full set.
+/// Appends the earliest expiry of a full set, if any. It precedes the member count.
 pub fn write_earliest(out: &mut Vec<u8>, set: &Set) {
     if let Some(earliest_ms) = set.earliest_expiry() {
         out.extend_from_slice(&earliest_ms.to_le_bytes());
@@ -81,7 +82,7 @@ fn write_members(out: &mut Vec<u8>, set: SetRef<'_>, compression: Compression) {
     }
 }
 
-/// Takes a set off `input`, unseen.
+/// Skips a set in `input` without decoding it.
 pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     if kind == EXPIRING {
         take_array::<8>(input)?;
@@ -96,7 +97,7 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
     Ok(())
 }
 
-/// Reads a set off `input`.
+/// Reads a set from `input`.
 pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let limits = &encodings.set;
     let draft = match kind {
@@ -158,7 +159,7 @@ fn filled<'a>(mut draft: Draft, members: impl Iterator<Item = Item<'a>>, limits:
     Ok(draft)
 }
 
-/// A set that is complete, as a value.
+/// Converts a fully loaded set to a value.
 fn value_of(draft: Draft) -> Value {
     match draft {
         Draft::Compact(bytes) => Value::Packed(Kind::Set, bytes.into()),
@@ -223,7 +224,7 @@ mod tests {
         as_string(&out)
     }
 
-    /// As redis-server 7.0.15 dumps the set of 1, 2 and 70000, and what that leaves when 70000 goes.
+    /// Compares with dumps from redis-server 7.0.15 of the set {1, 2, 70000}, before and after removing 70000.
     #[test]
     fn integers_are_written_as_redis_writes_them() {
         let limits = Limits::default();

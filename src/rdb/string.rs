@@ -1,4 +1,5 @@
-//! Strings in RDB data: a length and the bytes, or, specially encoded, an integer of 8, 16 or 32 bits, or LZF.
+//! Reads and writes strings in RDB data. A string is a length and the bytes, an integer of 8, 16 or 32 bits, or LZF
+//! data.
 
 use std::cell::RefCell;
 use std::ops::Deref;
@@ -11,7 +12,7 @@ use super::{Reason, take, take_array};
 use crate::types::numbers::parse_i64;
 use crate::types::value::Value;
 
-/// `rdbcompression`.
+/// The `rdbcompression` setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
     None,
@@ -29,10 +30,10 @@ const INT16: u8 = 1;
 const INT32: u8 = 2;
 const LZF: u8 = 3;
 
-/// No longer text is one of a 32-bit integer.
+/// The longest decimal form of a 32-bit integer.
 const MAX_INT32_CHARS: usize = 11;
 
-/// Shorter strings are not worth a try; LZF has to save [`LZF_MIN_GAIN`] bytes.
+/// Shorter strings are not compressed. LZF must also save [`LZF_MIN_GAIN`] bytes.
 const LZF_MIN_BYTES: usize = 21;
 const LZF_MIN_GAIN: usize = 4;
 
@@ -60,7 +61,7 @@ pub fn write_bytes(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     write_plain(out, bytes);
 }
 
-/// Appends an integer of 32 bits or less; whether it is one.
+/// Appends `value` in an integer encoding. Returns false, and appends nothing, if it needs more than 32 bits.
 #[inline]
 fn write_int(out: &mut Vec<u8>, value: i64) -> bool {
     if let Ok(value) = i8::try_from(value) {
@@ -78,7 +79,7 @@ fn write_int(out: &mut Vec<u8>, value: i64) -> bool {
     true
 }
 
-/// Appends the string compressed, if that is worth it.
+/// Appends the compressed string. Returns false, and appends nothing, if compression is not worthwhile.
 fn write_lzf(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     let max_len = bytes.len() - LZF_MIN_GAIN;
     COMPRESSOR.with_borrow_mut(|compressor| {
@@ -97,7 +98,7 @@ fn write_plain(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A string as it stands in the data.
+/// A string in its stored encoding.
 enum Stored<'a> {
     Plain(&'a [u8]),
     Int(i32),
@@ -105,7 +106,7 @@ enum Stored<'a> {
 }
 
 impl<'a> Stored<'a> {
-    /// Takes a string of at most `max_bytes` off `input`.
+    /// Consumes a string of at most `max_bytes` from `input`.
     #[inline]
     fn take(input: &mut &'a [u8], max_bytes: u64) -> Result<Stored<'a>, Reason> {
         Ok(match length::read(input)? {
@@ -131,13 +132,13 @@ fn within(len: u64, max: u64) -> Result<usize, Reason> {
     }
 }
 
-/// Takes a string of at most `max_bytes` off `input`, unseen.
+/// Skips a string of at most `max_bytes` in `input` without decoding it.
 #[inline]
 pub fn skip(input: &mut &[u8], max_bytes: u64) -> Result<(), Reason> {
     Stored::take(input, max_bytes).map(drop)
 }
 
-/// Reads a string value of at most `max_bytes` off `input`. What reads as an integer becomes one.
+/// Reads a string value of at most `max_bytes` from `input`. A string that parses as an integer becomes [`Value::Int`].
 pub fn read(input: &mut &[u8], max_bytes: u64) -> Result<Value, Reason> {
     let bytes = match Stored::take(input, max_bytes)? {
         Stored::Int(number) => return Ok(Value::Int(number.into())),
@@ -150,7 +151,7 @@ pub fn read(input: &mut &[u8], max_bytes: u64) -> Result<Value, Reason> {
     Ok(parse_i64(&bytes).map_or(Value::Str(bytes), Value::Int))
 }
 
-/// Reads a string of at most `max_bytes` off `input` as its bytes.
+/// Reads a string of at most `max_bytes` from `input` as bytes.
 #[inline]
 pub fn read_text<'a>(input: &mut &'a [u8], max_bytes: u64) -> Result<Text<'a>, Reason> {
     Ok(match Stored::take(input, max_bytes)? {
@@ -160,7 +161,7 @@ pub fn read_text<'a>(input: &mut &'a [u8], max_bytes: u64) -> Result<Text<'a>, R
     })
 }
 
-/// The bytes of a string, whatever its encoding. Only LZF takes memory.
+/// The decoded bytes of a string. Only LZF strings allocate.
 #[derive(Clone)]
 pub enum Text<'a> {
     Borrowed(&'a [u8]),

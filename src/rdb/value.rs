@@ -1,6 +1,7 @@
-//! Values in RDB data, by the byte that says their type.
+//! Dispatches reading and writing of RDB values by their type byte.
 //!
-//! Each type that the keyspace holds has a module and an arm in each function here; the others are known by name and refused.
+//! Each type that the keyspace supports has a module, and a match arm in each function here. Other types are rejected
+//! by name.
 
 use super::string::{self, Compression};
 use super::{Reason, hash, list, set, stream, zset};
@@ -9,7 +10,7 @@ use crate::types::{Encodings, Object};
 
 pub const STRING: u8 = 0;
 
-/// What a type byte stands for; `None` if no version up to [`super::MAX_READ_VERSION`] writes it.
+/// Returns the name of a type byte, or `None` if no version up to [`super::MAX_READ_VERSION`] writes it.
 pub fn type_name(kind: u8) -> Option<&'static str> {
     Some(match kind {
         STRING => "string",
@@ -24,7 +25,7 @@ pub fn type_name(kind: u8) -> Option<&'static str> {
     })
 }
 
-/// Whose reader a type byte is for.
+/// Returns the kind of value that a type byte encodes.
 fn owner(kind: u8) -> Result<Kind, Reason> {
     Ok(match kind {
         STRING => Kind::String,
@@ -37,13 +38,13 @@ fn owner(kind: u8) -> Result<Kind, Reason> {
     })
 }
 
-/// Whether values of this type can be read.
+/// Fails unless values of this type can be read.
 #[inline]
 pub fn check(kind: u8) -> Result<(), Reason> {
     owner(kind).map(drop)
 }
 
-/// The byte a value's type is written as.
+/// Returns the RDB type byte of a value.
 #[inline]
 pub fn type_of(value: ValueRef<'_>) -> u8 {
     match value {
@@ -84,7 +85,7 @@ pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compression) {
     }
 }
 
-/// Takes a value off `input` without decoding it: its bytes.
+/// Consumes a value from `input` without decoding it, and returns its bytes.
 #[inline]
 pub fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result<&'a [u8], Reason> {
     let all = *input;
@@ -99,7 +100,7 @@ pub fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result
     Ok(&all[..all.len() - input.len()])
 }
 
-/// Reads a value off `input`.
+/// Reads a value from `input`.
 pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     match owner(kind)? {
         Kind::String => string::read(input, max_string_bytes),

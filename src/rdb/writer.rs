@@ -1,27 +1,27 @@
-//! Writes an RDB stream around runs of records that come in any order of databases.
+//! Writes the framing of an RDB stream around batches of records, which may come in any order of databases.
 //!
 //! Invariants
-//! - the checksum runs over every byte of the stream in the order in which the caller sends them: header, then each chunk's prefix and the
-//!   chunk, then the end
+//! - The checksum covers every byte in the order in which the caller sends them: the header, then each chunk's prefix
+//!   and the chunk, then the end.
 
 use super::crc::Crc64;
 use super::reader::{AUX, END, FUNCTION, RESIZE, SELECT_DB, SIGNATURE};
 use super::string::{self, Compression};
 use super::{WRITE_VERSION, length};
 
-/// What the stream says at its beginning.
+/// The metadata at the start of a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Header<'a> {
-    /// The version that INFO gives as `redis_version`.
+    /// The version that INFO reports as `redis_version`.
     pub redis_version: &'a str,
-    /// Unix time.
+    /// The creation time as Unix time.
     pub created_s: u64,
     pub used_memory_bytes: u64,
-    /// Where in the replication stream the data stands.
+    /// The replication position that the data corresponds to.
     pub position: Option<StreamPosition<'a>>,
-    /// Commands follow behind the end: it is the base of an append-only file.
+    /// Whether this is the base of an append-only file, so that commands follow it.
     pub is_base: bool,
-    /// For each database, about how many keys it has and how many of them expire. May be empty.
+    /// For each database, the approximate number of keys and of keys with an expiry. May be empty.
     pub sizes: &'a [(u64, u64)],
 }
 
@@ -33,7 +33,7 @@ pub struct StreamPosition<'a> {
     pub offset: u64,
 }
 
-/// Gives the bytes that belong between runs of records.
+/// Produces the header, the bytes between batches of records, and the trailer.
 pub struct StreamWriter {
     checksum: Option<Crc64>,
     /// The database of the last chunk.
@@ -43,12 +43,13 @@ pub struct StreamWriter {
 }
 
 impl StreamWriter {
-    /// Without `checksum` (`rdbchecksum`) the stream ends with a zero, which readers do not check.
+    /// Creates a writer. Without `checksum` (`rdbchecksum`), the stream ends with a zero checksum, which readers do not
+    /// check.
     pub fn new(checksum: bool) -> StreamWriter {
         StreamWriter { checksum: checksum.then(Crc64::new), db: None, sizes: Vec::new() }
     }
 
-    /// What the stream begins with.
+    /// Returns the start of the stream.
     pub fn header(&mut self, header: &Header<'_>) -> Vec<u8> {
         let mut out = SIGNATURE.to_vec();
         out.extend_from_slice(format!("{WRITE_VERSION:04}").as_bytes());
@@ -68,7 +69,7 @@ impl StreamWriter {
         out
     }
 
-    /// Appends a library of functions; they follow the header.
+    /// Appends a function library. Libraries follow the header.
     pub fn library(&mut self, out: &mut Vec<u8>, code: &[u8]) {
         let start = out.len();
         out.push(FUNCTION);
@@ -76,7 +77,7 @@ impl StreamWriter {
         self.sum(&out[start..]);
     }
 
-    /// What belongs before this run of records of database `db`; often nothing.
+    /// Returns the prefix to send before this batch of records for database `db`. It is often empty.
     pub fn chunk(&mut self, db: u16, records: &[u8]) -> Vec<u8> {
         let mut prefix = Vec::new();
         if self.db != Some(db) {
@@ -94,7 +95,7 @@ impl StreamWriter {
         prefix
     }
 
-    /// What the stream ends with.
+    /// Returns the end marker and the checksum.
     pub fn finish(mut self) -> Vec<u8> {
         let mut out = vec![END];
         self.sum(&out);

@@ -1,7 +1,7 @@
-//! Sorted sets in RDB data: members one behind the other with their scores as text (type 3, before Redis 4.0) or in binary (5), or packed in a
-//! ziplist (12) or a listpack (17).
+//! Reads and writes sorted sets in RDB data. Members are stored in sequence with text scores (type 3, before Redis 4.0)
+//! or binary scores (5), or packed in a ziplist (12) or a listpack (17).
 //!
-//! A compact set is written as type 17 with the bytes that Redis 7.0 has for it, a full one as type 5.
+//! A compact sorted set is written as type 17, byte-identical to Redis 7.0. A full sorted set is written as type 5.
 
 use super::packed_read::{Listpack, Ziplist};
 use super::packed_write::ListpackWriter;
@@ -20,18 +20,18 @@ const BINARY_SCORES: u8 = 5;
 const ZIPLIST: u8 = 12;
 const LISTPACK: u8 = 17;
 
-/// The byte that the type of a compact sorted set is written as.
+/// The RDB type byte of a compact sorted set.
 pub const PACKED: u8 = LISTPACK;
-/// That of a full one: each member and its score, from the highest to the lowest, as Redis does.
+/// The RDB type byte of a full sorted set. As in Redis, members are written from the highest score to the lowest.
 pub const ZSET_2: u8 = BINARY_SCORES;
 
 const SCORE_BYTES: usize = size_of::<f64>();
-/// In place of the length of a score's text.
+/// Special values of the length byte of a text score.
 const NAN: u8 = 253;
 const INFINITY: u8 = 254;
 const MINUS_INFINITY: u8 = 255;
 
-/// Takes a sorted set off `input`, unseen.
+/// Skips a sorted set in `input` without decoding it.
 pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     match kind {
         ZIPLIST | LISTPACK => return string::skip(input, max_string_bytes),
@@ -49,7 +49,7 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
     Ok(())
 }
 
-/// Reads a sorted set off `input`.
+/// Reads a sorted set from `input`.
 pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     match kind {
         TEXT_SCORES => read_plain(input, max_string_bytes, encodings.zset, read_text_score),
@@ -107,7 +107,7 @@ fn add(zset: &mut Zset, member: &[u8], score: f64) -> Result<(), Reason> {
     }
 }
 
-/// A sorted set that is complete, as a value; `fits`: it is compact.
+/// Converts a fully loaded sorted set to a value, using the compact encoding if `fits` is set.
 fn value_of(zset: Zset, fits: bool) -> Result<Value, Reason> {
     if zset.is_empty() {
         return Err(Reason::Empty);
@@ -120,8 +120,8 @@ fn value_of(zset: Zset, fits: bool) -> Result<Value, Reason> {
     Ok(Value::Packed(Kind::Zset, bytes.into()))
 }
 
-/// Reads a packed form of `len` items: member and score in turn. It stays compact if it has no more elements than may be, however long they are,
-/// as in Redis.
+/// Reads `len` packed items that alternate between member and score. As in Redis, the set stays compact if its element
+/// count is within the limit, regardless of member lengths.
 fn read_packed<'a, I: Iterator<Item = Item<'a>>>(
     len: usize,
     items: impl Fn() -> I,
@@ -156,7 +156,8 @@ fn each_pair<'a>(
     Ok(())
 }
 
-/// The compact form of what is in order already and has no member twice, as far as hashes tell; `None` of all else.
+/// Builds the compact encoding directly if the items are already sorted and their hash codes are distinct. Otherwise
+/// returns `None`.
 fn in_order<'a>(items: impl Iterator<Item = Item<'a>>) -> Result<Option<Vec<u8>>, Reason> {
     let (mut bytes, mut hashes, mut before) = (Vec::new(), Vec::new(), None);
     let mut ascends = true;
@@ -185,7 +186,7 @@ pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
         writer.push(entry.name);
         match whole(entry.score) {
             Some(number) => writer.push(Item::Int(number)),
-            // A text that is an integer's is one in a listpack.
+            // A listpack stores text that parses as an integer as an integer.
             None => writer.push(Item::of(general_17(entry.score).as_bytes())),
         }
     }
@@ -216,7 +217,7 @@ mod tests {
         (value::type_of(value.as_ref()), out)
     }
 
-    /// Elements, in order.
+    /// Returns the elements in order.
     fn elements(value: &Value) -> Vec<(Vec<u8>, u64)> {
         match value {
             Value::Packed(Kind::Zset, run) => {

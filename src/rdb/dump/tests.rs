@@ -1,3 +1,5 @@
+//! Tests DUMP payloads against recorded Redis replies and corrupt input.
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -10,7 +12,7 @@ fn restore(payload: &[u8], max_bulk_bytes: u64) -> Result<Value, RestoreError> {
 
 const LIMIT: u64 = 1 << 20;
 
-/// What redis-server 7.0.15 replied to DUMP.
+/// DUMP replies recorded from redis-server 7.0.15.
 fn recorded() -> Vec<(Vec<u8>, &'static [u8])> {
     vec![
         (b"".to_vec(), b"\x00\x00\x0a\x00]\x9b\x5c@\x0f\x7f\xa2\xda"),
@@ -134,7 +136,7 @@ fn fuzz_no_payload_panics_or_yields_more_than_it_can_stand_for() {
         if let Ok(Value::Str(bytes)) = restore(&sealed(&content, 10), u64::MAX) {
             assert!(bytes.len() <= plausible, "round {round}: {} bytes from {content:?}", bytes.len());
         }
-        // Without the right checksum nothing is even looked at.
+        // The content is not parsed unless the checksum is valid.
         assert_eq!(restore(&content, u64::MAX), Err(RestoreError::BadChecksumOrVersion), "round {round}: {content:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Makes frames of runs of records.
+//! Encodes batches of records as snapshot frames.
 
 use std::ops::RangeInclusive;
 
@@ -6,31 +6,33 @@ use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_outpu
 
 use super::{FLAG_END, FLAG_LIBRARY, FLAG_LZ4, FrameHeader, HEADER_BYTES, MARK, frame_checksum};
 
-/// Longer runs are large values, which are stored: the buffers to compress them would be as large again.
+/// Longer batches hold large values and are stored uncompressed, because compressing them would need equally large
+/// buffers.
 const MAX_COMPRESSED_BYTES: usize = 16 << 20;
-/// Shorter ones cannot gain much.
+/// Shorter batches gain too little from compression.
 const MIN_COMPRESSED_BYTES: usize = 64;
-/// What compression has to save, as a part of the run: less is not worth the work at either end.
+/// Compression must save at least 1/`MIN_GAIN` of a batch to be worth the work on both nodes.
 const MIN_GAIN: usize = 8;
-/// Data that hardly compress are mostly followed by more of them: so many frames are stored before it is tried again.
+/// The number of frames stored uncompressed after compression failed to gain enough. Incompressible data is usually
+/// followed by more.
 const STORED_IN_BETWEEN: u32 = 15;
-/// Scratch memory is not kept beyond this.
+/// The largest scratch buffer that is kept between frames.
 const KEEP_BYTES: usize = 1 << 20;
 
-/// What a run of records is.
+/// Metadata for a batch of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contents {
     pub db: u16,
-    /// The keys are all in these.
+    /// A slot range that contains all keys of the batch.
     pub slots: RangeInclusive<u16>,
     pub records: u64,
 }
 
-/// Makes frames, one after the other, in memory that it keeps.
+/// Encodes frames, reusing its buffers.
 pub struct FrameEncoder {
     table: CompressTable,
     compressed: Vec<u8>,
-    /// Frames that are stored without a try.
+    /// The number of frames still to be stored without trying compression.
     stores: u32,
 }
 
@@ -45,7 +47,7 @@ impl FrameEncoder {
         FrameEncoder::default()
     }
 
-    /// The frame of a run of records. Allocates nothing but the frame.
+    /// Returns the frame for a batch of records. Allocates only the frame.
     pub fn encode(&mut self, contents: &Contents, records: &[u8]) -> Vec<u8> {
         let (payload, flags) = match self.compress(records) {
             Some(len) => (&self.compressed[..len], FLAG_LZ4),
@@ -68,7 +70,7 @@ impl FrameEncoder {
         frame
     }
 
-    /// Compresses a run if that is worth it; how many bytes it then takes.
+    /// Compresses a batch into `self.compressed` if that is worthwhile, and returns the compressed length.
     fn compress(&mut self, records: &[u8]) -> Option<usize> {
         if !(MIN_COMPRESSED_BYTES..=MAX_COMPRESSED_BYTES).contains(&records.len()) {
             return None;
@@ -90,7 +92,7 @@ impl FrameEncoder {
     }
 }
 
-/// How much has been sent, for the end.
+/// Frame and record counts, for the end frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     pub frames: u64,
@@ -98,7 +100,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Counts a frame that [`FrameEncoder::encode`] has made.
+    /// Counts a frame produced by [`FrameEncoder::encode`].
     pub fn add(&mut self, frame: &[u8]) {
         if let Ok(header) = FrameHeader::decode(frame) {
             self.frames += 1;
@@ -106,7 +108,7 @@ impl Totals {
         }
     }
 
-    /// The frame that ends the snapshot.
+    /// Returns the frame that ends the snapshot.
     pub fn end_frame(&self) -> Vec<u8> {
         let header = FrameHeader {
             payload_len: 0,
@@ -122,7 +124,7 @@ impl Totals {
     }
 }
 
-/// The frame of a library of functions.
+/// Returns the frame for a function library.
 pub fn library_frame(code: &[u8]) -> Vec<u8> {
     let len = code.len() as u64;
     sealed(

@@ -1,13 +1,13 @@
-//! A snapshot between two Basalts: runs of records in frames that are compressed and checked each for itself, so that all cores of both
-//! nodes work on them in parallel.
+//! The snapshot format between two Basalt nodes. Batches of records travel in frames that are compressed and
+//! checksummed independently, so all shards of both nodes can process them in parallel.
 //!
 //! | preamble | bytes |
 //! |---|---|
 //! | 8 | `BASALTF1` |
 //! | 4 | number of databases |
 //! | 4 | number of shards |
-//! | 4 | the database that the stream behind the snapshot is in |
-//! | 8 | about how many keys there are |
+//! | 4 | the database selected in the replication stream after the snapshot |
+//! | 8 | approximate number of keys |
 //! | 8 | CRC-64/XZ of the above |
 //!
 //! | frame | bytes |
@@ -18,15 +18,15 @@
 //! | 2, 2, 2 | database, first slot, last slot |
 //! | 8 | payload length, uncompressed |
 //! | 8 | number of records |
-//! | | payload: a run of records, LZ4 in block format if it gains |
+//! | | payload: a batch of records, in LZ4 block format if that saves space |
 //!
-//! All numbers are little-endian. The last frame has no payload, and instead of slots and records how many frames and records came before it.
-//! A frame with the flag for it has the code of a library of functions in place of records.
+//! All numbers are little-endian. The last frame has no payload, and its last two fields hold the total numbers of
+//! frames and records. A frame with the library flag holds the code of a function library instead of records.
 //!
 //! Invariants
-//! - all records of a frame are of its database and in its range of slots
-//! - no record of a frame is given out before the frame's checksum was found right
-//! - memory for a frame grows with what has arrived of it, whatever length its header claims
+//! - All records of a frame belong to its database and its slot range.
+//! - No record is returned before the checksum of its frame has been verified.
+//! - Memory for a frame grows with the bytes received, whatever length its header claims.
 
 mod encode;
 mod read;
@@ -38,36 +38,37 @@ use std::ops::RangeInclusive;
 
 use super::{Reason, take_array};
 
-/// About how much of records, uncompressed, is best put into one frame: enough for LZ4 and for few messages, little enough for a tick.
+/// The target size of a frame's uncompressed records: large enough for LZ4 and for few messages, small enough for one
+/// tick.
 pub const TARGET_BYTES: usize = 128 << 10;
 
-/// A frame ends with the record that makes it larger than this, or before.
+/// A frame ends at the latest with the record that takes it past this size.
 pub const MAX_BEFORE_LAST_RECORD: usize = 4 << 20;
 
-/// Opcodes, types and lengths of a record, beside its two strings.
+/// A bound on the opcodes, types and lengths of a record, excluding its two strings.
 const RECORD_OVERHEAD: u64 = 64;
 
 const PREAMBLE_MAGIC: &[u8; 8] = b"BASALTF1";
 const PREAMBLE_BYTES: usize = 36;
 const HEADER_BYTES: usize = 42;
-/// Where the header goes on behind its checksum.
+/// The header offsets at which the checksum starts and ends.
 const CHECKSUM_AT: usize = 12;
 const BEHIND_CHECKSUM: usize = 20;
 
-/// The upper half of each frame's mark: tells a frame from bytes that are none.
+/// The upper half of each frame's mark, which distinguishes a frame from other bytes.
 pub const MARK: u32 = 0xba5a_0000;
 const FLAG_LZ4: u32 = 1;
 const FLAG_END: u32 = 2;
 const FLAG_LIBRARY: u32 = 8;
 
-/// What the whole begins with.
+/// The header of the whole snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Preamble {
     pub databases: u32,
     pub shards: u32,
-    /// The database that the stream behind the snapshot is in.
+    /// The database selected in the replication stream after the snapshot.
     pub stream_db: u32,
-    /// About as many will come.
+    /// The approximate number of keys.
     pub keys: u64,
 }
 
@@ -97,7 +98,7 @@ impl Preamble {
     }
 }
 
-/// What stands before a frame's payload.
+/// The fields before a frame's payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct FrameHeader {
     payload_len: u64,
@@ -106,9 +107,9 @@ struct FrameHeader {
     db: u16,
     first_slot: u16,
     last_slot: u16,
-    /// Uncompressed; at the end, the number of frames.
+    /// The uncompressed payload length. In the end frame, the total number of frames.
     records_len: u64,
-    /// At the end, of the whole.
+    /// The number of records. In the end frame, the total for the snapshot.
     records: u64,
 }
 
@@ -144,7 +145,7 @@ impl FrameHeader {
         self.first_slot..=self.last_slot
     }
 
-    /// Whether this can be the header of a frame at all. The rest is told by the checksum.
+    /// Checks that the mark and lengths are plausible. The checksum covers everything else.
     fn check(&self, max_string_bytes: u64) -> Result<(), Reason> {
         if !matches!(self.mark ^ MARK, 0 | FLAG_LZ4 | FLAG_END | FLAG_LIBRARY) {
             return Err(Reason::FrameMark(self.mark));
@@ -165,7 +166,7 @@ impl FrameHeader {
     }
 }
 
-/// The checksum of a frame: all of it but the checksum.
+/// Returns the checksum over all bytes of a frame except the checksum field.
 fn frame_checksum(header: &[u8; HEADER_BYTES], payload: &[u8]) -> u64 {
     checksum(&[&header[..CHECKSUM_AT], &header[BEHIND_CHECKSUM..], payload])
 }

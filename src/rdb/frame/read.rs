@@ -1,4 +1,4 @@
-//! Takes frames off a stream, whole and unopened; opens them.
+//! Splits a byte stream into frames, and decodes frames into records as a separate step.
 
 use std::ops::RangeInclusive;
 
@@ -7,26 +7,26 @@ use super::{
 };
 use crate::rdb::{Error, Reason, Record, Records};
 
-/// Memory for a frame up to this size is taken at once, beyond that as the bytes arrive.
+/// The most memory reserved up front for a frame. Larger frames grow as their bytes arrive.
 const RESERVE_BYTES: usize = 512 << 10;
 
-/// No run of bytes in LZ4's block format stands for more than this many times as much.
+/// The largest expansion ratio of the LZ4 block format.
 const MAX_LZ4_EXPANSION: u64 = 255;
 
-/// One thing in a stream of frames.
+/// An item in a stream of frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FrameItem {
     /// The first item.
     Preamble(Preamble),
     Frame(Frame),
-    /// The last item: as many frames and records have come as were sent.
+    /// The last item. The received frame and record counts match the sender's.
     End(Totals),
 }
 
-/// A whole frame. What its payload is worth only [`decode_frame`] tells.
+/// A complete frame. Its payload is unverified until [`decode_frame`] is called.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Bytes of the stream before it.
+    /// The frame's byte offset in the stream.
     pub offset: u64,
     header: FrameHeader,
     bytes: Vec<u8>,
@@ -37,17 +37,17 @@ impl Frame {
         self.header.db
     }
 
-    /// The keys are in these, if the frame is sound.
+    /// Returns the slot range of the keys, according to the unverified header.
     pub fn slots(&self) -> RangeInclusive<u16> {
         self.header.slots()
     }
 
-    /// How many there are, if the frame is sound.
+    /// Returns the number of records, according to the unverified header.
     pub fn records(&self) -> u64 {
         self.header.records
     }
 
-    /// The code that it has in place of records, if it is the frame of a library of functions.
+    /// Verifies and returns the code if this frame holds a function library.
     pub fn library(&self) -> Result<Option<&[u8]>, Error> {
         if self.header.mark != MARK | FLAG_LIBRARY {
             return Ok(None);
@@ -56,7 +56,7 @@ impl Frame {
         Ok(Some(&self.bytes[HEADER_BYTES..]))
     }
 
-    /// Bytes it takes in the stream.
+    /// Returns the encoded size in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -78,19 +78,19 @@ enum State {
     Ended,
 }
 
-/// Takes preamble and frames off a stream that comes in any pieces.
+/// Reads the preamble and frames from a stream that arrives in arbitrary chunks.
 pub struct FrameReader {
     max_string_bytes: u64,
     state: State,
-    /// Bytes of the preamble or frame that is arriving.
+    /// The bytes received so far of the current preamble or frame.
     arriving: Vec<u8>,
-    /// Bytes of the stream before those.
+    /// The stream offset of `arriving`.
     offset: u64,
     totals: Totals,
 }
 
 impl FrameReader {
-    /// A reader that refuses frames that can only hold strings beyond `max_string_bytes`.
+    /// Creates a reader that rejects frames so long that they must hold a string over `max_string_bytes`.
     pub fn new(max_string_bytes: u64) -> FrameReader {
         FrameReader {
             max_string_bytes,
@@ -101,10 +101,10 @@ impl FrameReader {
         }
     }
 
-    /// Takes the next item off `input`, which goes on where the last input ended. `None`: all of the input is taken, or the stream has ended,
-    /// and what is left of the input is not part of it.
+    /// Consumes the next item from `input`, which continues the previous input. Returns `None` if all input was
+    /// consumed, or if the stream has ended and the remaining input is not part of it.
     ///
-    /// An error is final.
+    /// Errors are fatal.
     pub fn next(&mut self, input: &mut &[u8]) -> Result<Option<FrameItem>, Error> {
         loop {
             let wanted = match self.state {
@@ -122,7 +122,7 @@ impl FrameReader {
         }
     }
 
-    /// Whether so many bytes have arrived, with what `input` has.
+    /// Consumes `input` until `wanted` bytes are buffered, and returns whether they are.
     fn take(&mut self, input: &mut &[u8], wanted: u64) -> bool {
         let missing = wanted.saturating_sub(self.arriving.len() as u64);
         let take = input.len().min(usize::try_from(missing).unwrap_or(usize::MAX));
@@ -132,7 +132,7 @@ impl FrameReader {
         take as u64 == missing
     }
 
-    /// What was wanted has arrived.
+    /// Processes the completed preamble, header or payload.
     fn advance(&mut self) -> Result<Option<FrameItem>, Reason> {
         match self.state {
             State::Preamble => {
@@ -172,18 +172,18 @@ impl FrameReader {
         }
     }
 
-    /// What has arrived, which the next item comes behind.
+    /// Takes the buffered bytes and advances the offset to the next item.
     fn begin_next(&mut self) -> Vec<u8> {
         self.offset += self.arriving.len() as u64;
         std::mem::take(&mut self.arriving)
     }
 
-    /// Whether [`FrameItem::End`] was given out.
+    /// Returns whether [`FrameItem::End`] has been returned.
     pub fn has_ended(&self) -> bool {
         self.state == State::Ended
     }
 
-    /// Bytes that were taken so far.
+    /// Returns the number of bytes consumed so far.
     pub fn offset(&self) -> u64 {
         self.offset + self.arriving.len() as u64
     }
@@ -193,7 +193,7 @@ impl FrameReader {
         self.arriving.capacity()
     }
 
-    /// To be asked when no more bytes come: an error unless the stream has ended.
+    /// Call at the end of the input. Fails unless the stream has ended.
     pub fn finish(&self) -> Result<(), Error> {
         match self.state {
             State::Ended => Ok(()),
@@ -208,7 +208,7 @@ fn verify(header: &FrameHeader, frame: &[u8]) -> Result<(), Reason> {
     if computed == header.checksum { Ok(()) } else { Err(Reason::FrameChecksum { computed, stored: header.checksum }) }
 }
 
-/// Checks a frame and gives its records, uncompressed into `scratch` where needed.
+/// Verifies a frame and returns its records, decompressing into `scratch` if needed.
 pub fn decode_frame<'a>(
     frame: &'a Frame,
     scratch: &'a mut Vec<u8>,
@@ -225,7 +225,7 @@ pub fn decode_frame<'a>(
 }
 
 fn decompress<'a>(payload: &[u8], len: u64, scratch: &'a mut Vec<u8>) -> Result<&'a [u8], Reason> {
-    // So much is only ever claimed by what was not compressed here.
+    // No valid LZ4 data expands this much.
     if len > (payload.len() as u64).saturating_mul(MAX_LZ4_EXPANSION) {
         return Err(Reason::Lz4);
     }
@@ -239,7 +239,7 @@ fn decompress<'a>(payload: &[u8], len: u64, scratch: &'a mut Vec<u8>) -> Result<
     }
 }
 
-/// The records of a frame. Nothing comes after an error.
+/// An iterator over the records of a frame. It ends after an error.
 pub struct FrameRecords<'a> {
     frame: &'a Frame,
     records: Records<'a>,

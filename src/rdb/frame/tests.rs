@@ -1,3 +1,5 @@
+//! Tests snapshot frames: round trips, truncation and corruption.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -10,7 +12,7 @@ fn contents(db: u16, records: u64) -> Contents {
     Contents { db, slots: 100..=8191, records }
 }
 
-/// The stream that has these keys, so many a frame.
+/// Encodes `keys` as a stream with `per_frame` keys per frame.
 fn stream_of(keys: &[Known], per_frame: usize) -> Vec<u8> {
     let mut stream = Preamble { databases: 16, shards: 2, stream_db: 3, keys: keys.len() as u64 }.encode();
     let (mut encoder, mut totals) = (FrameEncoder::new(), Totals::default());
@@ -32,7 +34,7 @@ struct Outcome {
     result: Result<(), Error>,
 }
 
-/// What comes out of a stream in pieces; of a frame nothing, unless it is sound.
+/// Reads a stream in chunks. Only valid frames contribute keys.
 fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome {
     let mut reader = FrameReader::new(max);
     let mut outcome = Outcome { keys: vec![], ended: false, left: 0, result: Ok(()) };
@@ -183,7 +185,7 @@ fn frames_lost_or_doubled_are_missed_at_the_end() {
     assert_eq!(lost.to_string(), "RDB: at byte 36: 16 records in 1 frames were announced, 0 in 0 have come");
 }
 
-/// A stream of one frame with this header and payload, rightly sealed.
+/// Returns a stream of one frame with the given header and payload, and a valid checksum.
 fn sealed(change: impl FnOnce(&mut FrameHeader), payload: &[u8]) -> Vec<u8> {
     let mut header = FrameHeader {
         payload_len: payload.len() as u64,

@@ -1,3 +1,5 @@
+//! Tests every RDB encoding of hashes, including corrupt data.
+
 use super::*;
 use crate::rdb::value;
 use crate::types::value::ValueRef;
@@ -5,7 +7,7 @@ use proptest::prelude::*;
 
 const MAX_BYTES: u64 = 1 << 20;
 
-/// Field, value and expiry of each, in the order in which they stand.
+/// The field, value and expiry of each entry, in stored order.
 type Fields = Vec<(Vec<u8>, Vec<u8>, Option<u64>)>;
 
 fn fields_of(value: ValueRef<'_>) -> Fields {
@@ -38,7 +40,7 @@ fn compact_of(fields: &Fields) -> Vec<u8> {
     bytes
 }
 
-/// As Redis 2.4, 2.6 and 7.0 write `{a: 1, b: xy}`.
+/// Uses `{a: 1, b: xy}` as written by Redis 2.4, 2.6 and 7.0.
 #[test]
 fn every_form_without_expiries() {
     let expected = texts(&[("a", "1"), ("b", "xy")]);
@@ -80,7 +82,7 @@ fn every_form_with_expiries() {
         let value = decode(kind, &bytes).unwrap_or_else(|reason| panic!("type {kind}: {reason:?}"));
         assert_eq!(fields_of(value.as_ref()), expected, "type {kind}");
     }
-    // Those with an expiry go first.
+    // Fields with an expiry come first.
     let bytes = compact_of(&expected);
     assert_eq!(type_of_packed(&bytes), EXPIRING_LISTPACK);
     let mut out = Vec::new();
@@ -99,7 +101,7 @@ fn damaged_hashes_are_refused() {
         // An odd number of elements.
         (LISTPACK, &b"\x0a\x0a\0\0\0\x01\0\x81a\x02\xff"[..], Reason::Packed),
         (LISTPACK, b"\x07\x07\0\0\0\0\0\xff", Reason::Empty),
-        // An expiry that is none.
+        // An invalid expiry.
         (EXPIRING_LISTPACK_EARLY, b"\x0f\x0f\0\0\0\x03\0\x81a\x02\x01\x01\x81b\x02\xff", Reason::Packed),
         (EXPIRING_VALKEY, b"\x01\x01a\x01b\xfe\xff\xff\xff\xff\xff\xff\xff", Reason::Packed),
         (EXPIRING, b"\xff\xff\xff\xff\xff\xff\xff\xff\x01\x02\x01a\x01b", Reason::Packed),

@@ -1,3 +1,5 @@
+//! Tests incremental writing and reassembly of large values.
+
 use super::*;
 use crate::observe::digest::{Expires, value_digest};
 use crate::rdb::Records;
@@ -31,7 +33,7 @@ fn of_every_type() -> Vec<Object> {
     vec![Object::List(list), Object::Set(set), Object::Zset(zset), hash, expiring, Object::Stream(stream)]
 }
 
-/// That of the value, and when its fields expire.
+/// Returns the digest of the value and the expiry times of its fields.
 fn digest(value: &Value) -> (String, Vec<(Vec<u8>, u64)>) {
     let mut expiries = Vec::new();
     if let Value::Object(object) = value
@@ -109,7 +111,7 @@ fn a_part_of_another_type_is_refused() {
     assert_eq!(append(&mut list, &set, &Encodings::default()), Err(Reason::PartOfAnother));
 }
 
-/// The first writer that goes frees nothing that the other still writes.
+/// Dropping one writer must not free nodes that another writer still uses.
 #[test]
 fn what_is_written_is_frozen() {
     for object in of_every_type() {
@@ -135,7 +137,7 @@ fn what_is_written_is_frozen() {
     }
 }
 
-/// The counters, deleted entries and groups are those of the whole, wherever the parts end.
+/// Counters, deleted entries and groups match the original, wherever the parts are split.
 #[test]
 fn parts_of_a_stream_keep_what_is_beside_its_entries() {
     let Some(Object::Stream(mut original)) = of_every_type().pop() else { panic!("a stream") };
@@ -162,7 +164,7 @@ fn parts_of_a_stream_keep_what_is_beside_its_entries() {
         for record in Records::new(&bytes, LONGEST) {
             let value = record.and_then(|record| record.decode(LONGEST, &Encodings::default())).expect("a sound part");
             match (&mut whole, value) {
-                (Some(whole), value) => append(whole, &value, &Encodings::default()).expect("what comes behind"),
+                (Some(whole), value) => append(whole, &value, &Encodings::default()).expect("a continuation part"),
                 (None, Value::Object(object)) => whole = Some(object),
                 (None, _) => panic!("not a stream"),
             }

@@ -1,16 +1,16 @@
-//! The intset: `[bytes of an integer u32][integers u32]` and the integers in ascending order, all little endian.
+//! Reads intsets: `[integer width u32][count u32]`, then the integers in ascending order, all little-endian.
 
 use super::{Error, Flaw, sign_extend};
 
 const HEADER_BYTES: usize = 8;
 
-/// A sound intset of one integer at least.
+/// A validated, non-empty intset.
 #[derive(Clone, Copy, Debug)]
 pub struct Intset<'a> {
     integers: Integers<'a>,
 }
 
-/// By size.
+/// The stored integers, by width.
 #[derive(Clone, Copy, Debug)]
 enum Integers<'a> {
     Of16(&'a [[u8; 2]]),
@@ -66,7 +66,7 @@ impl<'a> Intset<'a> {
         self.integers.len()
     }
 
-    /// In ascending order.
+    /// Returns the integers in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = i64> + use<'a> {
         let integers = self.integers;
         (0..integers.len()).map_while(move |index| integers.get(index))

@@ -1,17 +1,17 @@
-//! A node of a list in RDB data.
+//! Reads the nodes of a list in RDB data.
 //!
-//! A list of type 14 is a number of nodes and for each a string that is a ziplist. One of type 18 is a number of nodes and for each a
-//! kind, written as a length, and a string. Nodes may be empty, the strings may not.
+//! A list of type 14 is a node count followed by one ziplist string per node. A list of type 18 is a node count
+//! followed by a kind (encoded as a length) and a string per node. Nodes may be empty, but the strings may not.
 
 use super::{Error, Flaw, Listpack, Ziplist};
 use crate::types::packed::Item;
 
-/// A node that is one large element.
+/// The node kind for one large element.
 pub const PLAIN: u64 = 1;
-/// A node that is a listpack.
+/// The node kind for a listpack.
 pub const PACKED: u64 = 2;
 
-/// A sound node.
+/// A validated list node.
 #[derive(Clone, Copy, Debug)]
 pub enum ListNode<'a> {
     Plain(&'a [u8]),
@@ -20,12 +20,12 @@ pub enum ListNode<'a> {
 }
 
 impl<'a> ListNode<'a> {
-    /// A node of a list of type 14.
+    /// Validates a node of a type 14 list.
     pub fn of_ziplist(blob: &'a [u8]) -> Result<Self, Error> {
         Ziplist::new(blob).map(ListNode::Ziplist)
     }
 
-    /// A node of a list of type 18.
+    /// Validates a node of a type 18 list.
     pub fn of_kind(kind: u64, blob: &'a [u8]) -> Result<Self, Error> {
         match kind {
             PLAIN if blob.is_empty() => Err(Flaw::Empty.at(0)),
@@ -35,7 +35,7 @@ impl<'a> ListNode<'a> {
         }
     }
 
-    /// Hands all elements to `each`.
+    /// Calls `each` for every element.
     pub fn for_each(&self, mut each: impl FnMut(Item<'a>)) {
         match self {
             ListNode::Plain(text) => each(Item::of(text)),

@@ -14,12 +14,12 @@ use crate::types::packed::Item;
 
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
-/// The header says this if there are as many elements or more.
+/// The header count for a listpack with at least this many elements.
 const UNCOUNTED: u16 = u16::MAX;
-/// Bytes of the longest length behind an element.
+/// The maximum size of the back-length that follows an element.
 const MAX_BACK_LENGTH_BYTES: usize = 5;
 
-/// A sound listpack.
+/// A validated listpack.
 #[derive(Clone, Copy, Debug)]
 pub struct Listpack<'a> {
     body: &'a [u8],
@@ -65,7 +65,7 @@ impl<'a> Listpack<'a> {
     }
 }
 
-/// The element that begins there, and where the next one does.
+/// Returns the element at offset `at`, and the offset of the next element.
 fn element(body: &[u8], at: usize) -> Result<(Item<'_>, usize), Error> {
     let body = Body(body);
     let tag = body.byte(at)?;
@@ -73,7 +73,7 @@ fn element(body: &[u8], at: usize) -> Result<(Item<'_>, usize), Error> {
         0..=0x7f => (Item::Int(tag.into()), at + 1),
         0x80..=0xbf => string(&body, at + 1, usize::from(tag & 0x3f))?,
         0xc0..=0xdf => {
-            // 13 bits at the top of 16, and back with their sign.
+            // Shift the 13 bits to the top of an `i16` and back, to extend the sign.
             let high = i16::from_be_bytes([tag, body.byte(at + 1)?]) << 3;
             (Item::Int((high >> 3).into()), at + 2)
         }
@@ -100,9 +100,10 @@ fn string<'a>(body: &Body<'a>, at: usize, len: usize) -> Result<(Item<'a>, usize
     Ok((Item::of(body.bytes(at, len)?), at + len))
 }
 
-/// The length of an element as it stands behind it: seven bits a byte, the highest first, all but the first byte marked.
+/// Encodes the back-length that follows an element: seven bits per byte, most significant first, with the high bit set
+/// on all bytes but the first.
 pub fn back_length(len: usize, room: &mut [u8; MAX_BACK_LENGTH_BYTES]) -> &[u8] {
-    // Redis's borders: from the largest value of a size on it takes the next.
+    // These are Redis's thresholds: the largest value of a size already uses the next size.
     let bytes = match len {
         0..128 => 1,
         128..16_383 => 2,

@@ -1,6 +1,6 @@
-//! Readers of the packed forms in which RDB data holds small collections: by type byte,
+//! Readers for the packed encodings of small collections in RDB data.
 //!
-//! | types | collection | form |
+//! | types | collection | encoding |
 //! |---|---|---|
 //! | 9 | hash | [`Zipmap`] |
 //! | 10, 12, 13 | list, sorted set, hash | [`Ziplist`] |
@@ -8,14 +8,14 @@
 //! | 14, 18 | list | any number of [`ListNode`] |
 //! | 16, 17, 20 | hash, sorted set, set | [`Listpack`] |
 //!
-//! Guarantees
-//! - the bytes may be anything: a reader is made of them only when all of it is sound, and then yields every element
-//! - accepted is what Redis 7.0 accepts with `sanitize-dump-payload yes`, as far as the form goes
-//! - nothing is allocated, and nothing panics
-//! - an element that reads as an integer is one, however it was stored
+//! Invariants
+//! - Input is untrusted. A reader validates all of it on construction, and then yields every element.
+//! - The structural checks match Redis 7.0 with `sanitize-dump-payload yes`.
+//! - Nothing allocates or panics.
+//! - An element that parses as an integer is returned as an integer, however it was stored.
 //!
-//! Left to the caller: that pairs are complete, scores are numbers, nothing occurs twice, and what an empty collection means. Knows
-//! nothing of RDB's strings, lengths and compression.
+//! The caller checks that pairs are complete, scores are numbers and elements are unique, and handles empty
+//! collections. Knows nothing of RDB strings, lengths and compression.
 
 mod intset;
 mod list_node;
@@ -31,36 +31,36 @@ pub use listpack::{Listpack, back_length};
 pub use ziplist::Ziplist;
 pub use zipmap::Zipmap;
 
-/// What is wrong with a packed form.
+/// The kind of corruption in a packed encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// Shorter than the least that is needed.
+    /// The data is shorter than the minimum size.
     TooShort,
-    /// Its header says another size than it has.
+    /// The size in the header differs from the actual size.
     Size { announced: u64, actual: u64 },
-    /// Its last byte does not mark the end, or the mark stands before the end.
+    /// The end marker is missing or appears too early.
     EndMark,
-    /// An element reaches beyond the end.
+    /// An element extends past the end.
     Overrun,
-    /// No element begins with this byte.
+    /// An invalid first byte of an element.
     Tag(u8),
-    /// What is said of an element's own length or that of the one before it does not hold.
+    /// The stored length of an element, or of the previous element, is wrong.
     BackLength,
     /// The header does not point to the last element.
     Tail,
-    /// The header says another number of elements than there are.
+    /// The element count in the header is wrong.
     Count { announced: u64, counted: u64 },
-    /// Integers of this many bytes.
+    /// An invalid integer width, in bytes.
     IntegerSize(u32),
     /// Integers that are not in strictly ascending order.
     Order,
-    /// A form that never is empty is.
+    /// An encoding that must not be empty is empty.
     Empty,
-    /// A node of a list of an unknown kind.
+    /// A list node of an unknown kind.
     Container(u64),
 }
 
-/// What is wrong, and how many bytes from the start of the form.
+/// A flaw and its byte offset within the packed data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Error {
     pub offset: usize,
@@ -75,7 +75,7 @@ impl fmt::Display for Flaw {
             Flaw::EndMark => f.write_str("the end mark is not at the end"),
             Flaw::Overrun => f.write_str("an element reaches beyond the end"),
             Flaw::Tag(tag) => write!(f, "no element begins with the byte {tag:#04x}"),
-            Flaw::BackLength => f.write_str("the length behind an element is not that of the element"),
+            Flaw::BackLength => f.write_str("an element's back-length is wrong"),
             Flaw::Tail => f.write_str("the last element is not where the header says"),
             Flaw::Count { announced, counted } => {
                 write!(f, "{announced} elements are announced, there are {counted}")
@@ -102,11 +102,11 @@ impl Flaw {
     }
 }
 
-/// The bytes of a form that elements may take: all but the mark at the end.
+/// The packed data without its end marker, with bounds-checked accessors.
 struct Body<'a>(&'a [u8]);
 
 impl<'a> Body<'a> {
-    /// `N` bytes from there on.
+    /// Returns the `N` bytes at offset `at`.
     fn array<const N: usize>(&self, at: usize) -> Result<[u8; N], Error> {
         self.0.get(at..).and_then(|rest| rest.first_chunk()).copied().ok_or(Flaw::Overrun.at(at))
     }
@@ -115,18 +115,18 @@ impl<'a> Body<'a> {
         self.array(at).map(|[byte]| byte)
     }
 
-    /// `len` bytes from there on.
+    /// Returns the `len` bytes at offset `at`.
     fn bytes(&self, at: usize, len: usize) -> Result<&'a [u8], Error> {
         at.checked_add(len).and_then(|end| self.0.get(at..end)).ok_or(Flaw::Overrun.at(at))
     }
 
-    /// The little-endian signed integer of `N` bytes from there on.
+    /// Returns the `N`-byte little-endian signed integer at offset `at`.
     fn integer<const N: usize>(&self, at: usize) -> Result<i64, Error> {
         Ok(sign_extend(self.array::<N>(at)?))
     }
 }
 
-/// A little-endian signed integer of up to 8 bytes.
+/// Decodes a little-endian signed integer of up to 8 bytes.
 fn sign_extend<const N: usize>(bytes: [u8; N]) -> i64 {
     let mut all = [0; 8];
     all[8 - N..].copy_from_slice(&bytes);

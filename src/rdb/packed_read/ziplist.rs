@@ -1,4 +1,5 @@
-//! The ziplist: `[bytes u32][offset of the last element u32][elements u16]([bytes of the element before][element])*[0xff]`.
+//! The ziplist: `[bytes u32][offset of the last element u32][elements u16]([bytes of the element
+//! before][element])*[0xff]`.
 //!
 //! The length of the element before, 0 for the first, is one byte, or 0xfe and four bytes. Then
 //!
@@ -15,11 +16,11 @@ use crate::types::packed::Item;
 
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
-/// The header says this if there are as many elements or more.
+/// The header count for a ziplist with at least this many elements.
 const UNCOUNTED: u16 = u16::MAX;
 const LONG_LENGTH: u8 = 0xfe;
 
-/// A sound ziplist.
+/// A validated ziplist.
 #[derive(Clone, Copy, Debug)]
 pub struct Ziplist<'a> {
     body: &'a [u8],
@@ -80,7 +81,7 @@ fn check(body: &[u8], tail: usize) -> Result<usize, Error> {
         at = element.next;
         count += 1;
     }
-    // Of an empty one Redis asks only that it is inside.
+    // For an empty ziplist, Redis only requires the tail offset to be in bounds.
     let is_right = if count == 0 { tail <= body.len() } else { tail == at - before };
     if is_right { Ok(count) } else { Err(Flaw::Tail.at(4)) }
 }

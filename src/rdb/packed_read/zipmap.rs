@@ -1,6 +1,6 @@
 //! The zipmap, Redis 2.4's small hash: `[fields u8]([length][field][length][unused u8][value][unused bytes])*[0xff]`.
 //!
-//! A length is one byte, or 0xfe and four bytes, little endian. From 254 fields on the header says 254.
+//! A length is one byte, or 0xfe and four little-endian bytes. The header count is 254 for 254 or more fields.
 
 use super::{Body, Error, Flaw};
 use crate::types::packed::Item;
@@ -10,7 +10,7 @@ const END: u8 = 0xff;
 const LONG_LENGTH: u8 = 0xfe;
 const UNCOUNTED: u8 = 0xfe;
 
-/// A sound zipmap of one field at least.
+/// A validated, non-empty zipmap.
 #[derive(Clone, Copy, Debug)]
 pub struct Zipmap<'a> {
     body: &'a [u8],
@@ -42,12 +42,12 @@ impl<'a> Zipmap<'a> {
         Ok(Self { body, count: counted })
     }
 
-    /// Number of fields.
+    /// Returns the number of fields.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Fields and values.
+    /// Returns the field-value pairs.
     pub fn iter(&self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> + use<'a> {
         let (body, mut at) = (self.body, HEADER_BYTES);
         std::iter::from_fn(move || {
@@ -58,7 +58,7 @@ impl<'a> Zipmap<'a> {
     }
 }
 
-/// The field that begins there, its value, and where the next one begins.
+/// Returns the field and value at offset `at`, and the offset of the next pair.
 fn pair(body: &[u8], at: usize) -> Result<(Item<'_>, Item<'_>, usize), Error> {
     let body = Body(body);
     let (field_len, field_at) = length(&body, at)?;
@@ -71,7 +71,7 @@ fn pair(body: &[u8], at: usize) -> Result<(Item<'_>, Item<'_>, usize), Error> {
     Ok((Item::of(field), Item::of(value), next))
 }
 
-/// The length that is there, and where what it is of begins.
+/// Returns the length at offset `at`, and the offset just after it.
 fn length(body: &Body<'_>, at: usize) -> Result<(usize, usize), Error> {
     Ok(match body.byte(at)? {
         END => return Err(Flaw::EndMark.at(at)),

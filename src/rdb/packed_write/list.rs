@@ -1,8 +1,7 @@
-//! Lists as nodes of RDB type 18, of which first the number is written, and then for each its kind as a length and its bytes as a
-//! string.
+//! Writes lists as nodes of RDB type 18: the node count, then each node's kind as a length and its bytes as a string.
 //!
-//! A list that Redis keeps in one node of the usual size is one here, and so byte for byte as there. Larger ones have the nodes they
-//! are kept in: no more has to be looked at than is being written, and a list can be written piece by piece.
+//! A list that fits in one default-sized Redis node is written as one node, byte-identical to Redis. Larger lists keep
+//! their in-memory nodes, so they can be written incrementally without looking ahead.
 
 use std::ops::ControlFlow;
 
@@ -11,10 +10,10 @@ use crate::rdb::packed_read::{PACKED, PLAIN};
 use crate::types::list::{List, Side};
 use crate::types::packed::{self, Item};
 
-/// The size of a node by Redis's defaults.
+/// Redis's default node size.
 const ONE_NODE_BYTES: u64 = 8192;
 
-/// From this on an element is a node of its own (`packed_threshold` in Redis).
+/// An element of at least this size gets its own node (`packed_threshold` in Redis).
 const LARGE_ELEMENT_BYTES: usize = 1 << 30;
 
 /// A node that was written.
@@ -25,7 +24,7 @@ pub struct Written {
     pub next: u64,
 }
 
-/// How many nodes are written for a list.
+/// Returns the number of nodes that are written for `list`.
 pub fn nodes(list: &List) -> u64 {
     if is_one_node(list) { 1 } else { list.nodes() }
 }
@@ -34,7 +33,7 @@ fn is_one_node(list: &List) -> bool {
     list.listpack_bytes() <= ONE_NODE_BYTES && !list.is_empty()
 }
 
-/// Appends the bytes of the node that begins with an element; `None` behind the last.
+/// Appends the node that starts at index `element`. Returns `None` past the end of the list.
 pub fn write_node(list: &List, element: u64, out: &mut Vec<u8>) -> Option<Written> {
     if is_one_node(list) {
         return (element == 0).then(|| {
@@ -54,7 +53,7 @@ pub fn write_node(list: &List, element: u64, out: &mut Vec<u8>) -> Option<Writte
     written
 }
 
-/// Appends a packed run as a node, that of a compact list for example. Returns its kind and number of elements.
+/// Appends packed elements, such as a compact list, as one node. Returns the node's kind and element count.
 pub fn write_run(run: &[u8], out: &mut Vec<u8>) -> (u64, u64) {
     if let Some((Item::Str(text), _)) = packed::first(run)
         && text.len() >= LARGE_ELEMENT_BYTES

@@ -1,14 +1,14 @@
-//! The listpack; its form is described where it is read.
+//! Writes listpacks. The format is described in `packed_read/listpack.rs`.
 
 use crate::rdb::packed_read::back_length;
 use crate::types::packed::Item;
 
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
-/// Said of as many elements or more.
+/// The header count for a listpack with at least this many elements.
 const UNCOUNTED: usize = u16::MAX as usize;
 
-/// A listpack in the making, appended to a vector.
+/// Builds a listpack at the end of a vector.
 #[derive(Debug)]
 pub struct ListpackWriter<'a> {
     out: &'a mut Vec<u8>,
@@ -62,7 +62,7 @@ impl<'a> ListpackWriter<'a> {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Completes it. All of it must be less than 4 GiB.
+    /// Completes the listpack, which must be smaller than 4 GiB.
     pub fn finish(self) {
         self.out.push(END);
         let len = self.out.len() - self.start;

@@ -1,7 +1,8 @@
-//! Writers of the packed forms in which RDB data holds small collections, as Redis 7.0 writes and reads them: [`ListpackWriter`] for
-//! hashes (type 16), sorted sets (17) and the nodes of lists (18, [`list`]).
+//! Writers for the packed encodings of small collections in RDB data. [`ListpackWriter`] serves hashes (type 16),
+//! sorted sets (17) and list nodes (18, [`list`]).
 //!
-//! Guarantee: for the same elements the bytes are those of Redis. Knows nothing of RDB's strings, lengths and compression.
+//! The output is byte-identical to that of Redis 7.0 for the same elements. Knows nothing of RDB strings, lengths and
+//! compression.
 
 pub mod list;
 mod listpack;

@@ -1,3 +1,5 @@
+//! Tests the RDB stream reader and writer: round trips, truncation and corruption.
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -11,7 +13,7 @@ use crate::types::value::Value;
 
 const LIMIT: u64 = 1 << 20;
 
-/// A key as a test means it.
+/// A key with its expected value and metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Known {
     db: u64,
@@ -64,7 +66,7 @@ pub(crate) fn any_known(dbs: u64) -> impl Strategy<Value = Known> {
     )
 }
 
-/// The stream that has these keys, each in a chunk of its own.
+/// Encodes `keys` as a stream with one chunk per key.
 fn stream_of(keys: &[Known], compression: Compression, checksum: bool) -> Vec<u8> {
     let mut writer = StreamWriter::new(checksum);
     let position = StreamPosition { db: 0, replication_id: "0123456789abcdef0123456789abcdef01234567", offset: 77 };
@@ -86,7 +88,7 @@ fn stream_of(keys: &[Known], compression: Compression, checksum: bool) -> Vec<u8
     stream
 }
 
-/// What a reader gives out of a stream that comes in the pieces that `cut` makes: keys, other items, and what is left over.
+/// The result of reading a stream in chunks: keys, other items and the number of leftover bytes.
 struct Outcome {
     keys: Vec<Known>,
     others: Vec<String>,
@@ -199,7 +201,7 @@ fn databases_are_selected_where_they_change_and_sized_once() {
     assert_eq!(writer.chunk(0, b""), b"\xfe\x00\xfb\x01\x00");
 }
 
-/// A value of many elements that comes in small pieces is not gone through for each of them.
+/// A value with many elements that arrives in small chunks is not parsed again for every chunk.
 #[test]
 fn a_long_item_in_small_pieces() {
     let mut set = crate::types::set::Set::new();
@@ -311,7 +313,7 @@ fn fuzz_no_stream_panics_or_ends_well_with_wrong_keys() {
     };
     for round in 0..rounds {
         let mut damaged = stream.clone();
-        // The version stays: before 5 nothing would be checked.
+        // Keep the version intact, because versions before 5 have no checksum.
         let from = 9;
         for _ in 0..=below(5) {
             let at = from + below(damaged.len() - from);
@@ -398,7 +400,7 @@ fn what_cannot_be_loaded_is_refused_by_name() {
         (b"\xf6", "RDB: at byte 10: functions in a pre-release format are not supported"),
         (
             b"\xfc\x01\x02\x03\x04\x05\x06\x07\x08\xff",
-            "RDB: at byte 19: a key was expected behind its expiry or access time, not 0xff",
+            "RDB: at byte 19: a key was expected after its expiry or access time, not 0xff",
         ),
         (
             b"\x00\x01k\x81\x00\x00\x00\x01\x2a\x05\xf2\x00",

@@ -1,7 +1,7 @@
-//! Streams from RDB data of the types 15, 19, 21, 26 and 27.
+//! Reads streams of the RDB types 15, 19, 21, 26 and 27.
 //!
-//! The data may be anything. It is refused unless it is a stream that commands could have made: IDs rise, counts are right, each pending
-//! entry has one owner. No memory is taken for what the data merely announces.
+//! Input is untrusted. It is rejected unless commands could have produced the stream: IDs ascend, counts match, and
+//! each pending entry has one owner. No memory is reserved based on declared counts.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use crate::types::stream::load::{Block, Delta, Fields, State, read_flags};
 use crate::types::stream::{Group, Id, Log, Stream, entries_up_to};
 use crate::types::value::Value;
 
-/// What is wrong with a stream.
+/// The reason why a stream is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
     /// A block's ID is not 16 bytes long.
     BlockId,
-    /// A block is no listpack, or not of a stream's form.
+    /// A block is not a listpack or does not have the stream layout.
     Block,
-    /// IDs do not rise.
+    /// IDs are not ascending.
     Order,
-    /// The number of entries is not the one announced.
+    /// The entry count differs from the declared count.
     Length,
     /// There are entries beyond the last ID.
     LastId,
@@ -32,21 +32,21 @@ pub enum Flaw {
     Duplicate,
     /// An entry is pending twice in a group, or has no owner or two.
     Pending,
-    /// A consumer owns what is not pending.
+    /// A consumer owns an entry that is not pending.
     Owner,
-    /// It has state of XADD with IDMP, which would be lost.
+    /// The stream has XADD IDMP state, which would be lost.
     Producers,
-    /// It has state of XNACK, which would be lost.
+    /// The stream has XNACK state, which would be lost.
     Released,
 }
 
 impl fmt::Display for Flaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Flaw::BlockId => "the ID of a stream's block has not 16 bytes",
+            Flaw::BlockId => "the ID of a stream's block is not 16 bytes long",
             Flaw::Block => "a block of a stream is damaged",
             Flaw::Order => "the IDs of a stream are not in order",
-            Flaw::Length => "a stream has not the announced number of entries",
+            Flaw::Length => "a stream does not have the announced number of entries",
             Flaw::LastId => "a stream has entries beyond its last ID",
             Flaw::Duplicate => "two consumer groups or consumers of a stream have the same name",
             Flaw::Pending => "an entry of a stream is pending twice or without a consumer",
@@ -63,7 +63,7 @@ impl From<Flaw> for Reason {
     }
 }
 
-/// Takes a stream of the type `kind` off `input` unseen.
+/// Skips a stream of type `kind` in `input` without decoding it.
 pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     let kind = known(kind)?;
     for _ in 0..length::read_plain(input)? {
@@ -99,12 +99,13 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
     expect_no_producers(kind, input)
 }
 
-/// Takes the end of a group off `input`: the number of its pending entries without a consumer.
+/// Reads the end of a group, which counts its pending entries without a consumer. Fails unless the count is zero.
 fn expect_none_released(kind: u8, input: &mut &[u8]) -> Result<(), Reason> {
     if kind >= LISTPACKS_5 && length::read_plain(input)? > 0 { Err(Flaw::Released.into()) } else { Ok(()) }
 }
 
-/// Takes the end of a stream off `input`: two settings for idempotent producers, the producers, and two statistics of them.
+/// Reads the end of a stream: two settings for idempotent producers, the producers, and two statistics. Fails if there
+/// are producers.
 fn expect_no_producers(kind: u8, input: &mut &[u8]) -> Result<(), Reason> {
     if kind < LISTPACKS_4 {
         return Ok(());
@@ -126,7 +127,7 @@ fn known(kind: u8) -> Result<u8, Reason> {
     }
 }
 
-/// Reads a stream of the type `kind` off `input`. One without entries is one, too.
+/// Reads a stream of type `kind` from `input`. An empty stream is valid.
 pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<Value, Reason> {
     let stream = read_stream(known(kind)?, input, max_string_bytes)?;
     Ok(Value::Object(Box::new(Object::Stream(stream))))
@@ -182,13 +183,13 @@ fn read_counters(kind: u8, input: &mut &[u8], log: &mut Log) -> Result<(), Reaso
 /// Reads a block whose IDs are relative to `base`. `None` if all of its entries are deleted, or there are none.
 fn read_block(base: Id, listpack: &[u8]) -> Result<Option<Block>, Flaw> {
     match read_entries(base, listpack, Take::All) {
-        // Redis leaves deleted entries out of order after XSETID. They serve nobody.
+        // After XSETID, Redis can leave deleted entries out of order. They are not needed, so drop them.
         Err(Flaw::Order) => read_entries(base, listpack, Take::Live),
         result => result,
     }
 }
 
-/// Which entries are taken.
+/// Selects the entries to load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Take {
     All,
@@ -227,7 +228,7 @@ fn read_entries(base: Id, listpack: &[u8], taken: Take) -> Result<Option<Block>,
     Ok(block.filter(|block| block.live() > 0))
 }
 
-/// The elements of a block's listpack.
+/// A cursor over the elements of a block's listpack.
 struct Reader<I> {
     items: I,
 }
@@ -241,7 +242,7 @@ impl<'a, I: Iterator<Item = Item<'a>>> Reader<I> {
         (0..count).map(|_| self.item()).collect()
     }
 
-    /// The next element, which must be a number.
+    /// Reads the next element, which must be an integer.
     fn int(&mut self) -> Result<i64, Flaw> {
         match self.item()? {
             Item::Int(number) => Ok(number),
@@ -249,12 +250,12 @@ impl<'a, I: Iterator<Item = Item<'a>>> Reader<I> {
         }
     }
 
-    /// A number that counts things.
+    /// Reads a non-negative integer.
     fn count(&mut self) -> Result<usize, Flaw> {
         usize::try_from(self.int()?).map_err(|_| Flaw::Block)
     }
 
-    /// Whether all elements were read.
+    /// Fails unless all elements were read.
     fn finish(mut self) -> Result<(), Flaw> {
         if self.items.next().is_none() { Ok(()) } else { Err(Flaw::Block) }
     }
@@ -296,7 +297,7 @@ fn read_group(kind: u8, input: &mut &[u8], max_string_bytes: u64, log: &Log) -> 
     let entries_read = if kind == LISTPACKS {
         entries_up_to(log, last_id)
     } else {
-        // As far as XGROUP and XSETID have pushed it: Redis lets it wrap around.
+        // Accept any value: XGROUP and XSETID can make this counter wrap around in Redis.
         Some(length::read_plain(input)? as i64).filter(|&read| read != -1)
     };
     let mut group = Group::new(&name, last_id, entries_read);
@@ -312,11 +313,11 @@ fn read_group(kind: u8, input: &mut &[u8], max_string_bytes: u64, log: &Log) -> 
         owned += read_consumer(kind, input, max_string_bytes, &mut group)?;
     }
     expect_none_released(kind, input)?;
-    // None has two owners, so each has one.
+    // No entry has two owners, so equal counts mean that each has exactly one.
     if owned == group.pending_len() { Ok(group) } else { Err(Flaw::Pending.into()) }
 }
 
-/// Reads a consumer; how many entries are pending with it.
+/// Reads a consumer and returns the number of pending entries that it owns.
 fn read_consumer(kind: u8, input: &mut &[u8], max_string_bytes: u64, group: &mut Group) -> Result<usize, Reason> {
     let name = string::read_text(input, max_string_bytes)?;
     let seen_ms = read_time(input)?;

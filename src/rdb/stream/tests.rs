@@ -1,4 +1,4 @@
-//! Streams as RDB data there and back, whole and damaged, and in forms that only Redis writes.
+//! Tests RDB round trips of streams, corrupt data, and encodings that only Redis writes.
 
 use proptest::prelude::*;
 
@@ -47,7 +47,7 @@ proptest! {
         for cut in 0..bytes.len() {
             prop_assert!(matches!(loaded(&bytes[..cut]), Err(Reason::Incomplete { .. })), "cut at {}", cut);
         }
-        // A loaded stream goes on where the other does.
+        // A loaded stream must behave like the original under further operations.
         let (mut first, mut second, mut model_2) = (stream, again, model.clone());
         let mut model = model;
         for op in &ops {
@@ -89,7 +89,7 @@ proptest! {
     }
 }
 
-/// The stream in the form of another type.
+/// Encodes the stream as RDB type `kind`.
 fn saved_as(kind: u8, stream: &Stream) -> Vec<u8> {
     let (log, mut out) = (stream.log(), Vec::new());
     let write_id = |out: &mut Vec<u8>, id: Id| [id.ms, id.seq].map(|number| length::write(out, number));
@@ -165,20 +165,20 @@ fn older_and_newer_types() {
         same(&again, &model);
         let group = again.group(b"group").unwrap();
         assert_eq!(group.consumers().next().unwrap().active_ms, active_ms);
-        // What type 15 does not tell is estimated.
+        // Type 15 does not store this counter, so it is estimated.
         assert_eq!(group.entries_read, Some(if kind == 15 { 18 } else { 20 }));
         assert_eq!(again.group(b"other").unwrap().entries_read, Some(0));
     }
     assert_eq!(read(18, &mut &b""[..], MAX_STRING).err(), Some(Reason::Type(18)));
 }
 
-/// Redis leaves deleted entries where they are when XSETID goes back below them.
+/// Redis keeps deleted entries in place when XSETID moves the last ID below them.
 #[test]
 fn deleted_entries_out_of_order() {
     let mut stream = with_entries(5);
     stream.log_mut().delete(Id::new(5, 0));
     let mut bytes = saved(&stream, Compression::None);
-    // The last ID, behind the number of entries.
+    // Find the last ID, which follows the entry count.
     let at = bytes.windows(3).rposition(|window| window == [4, 5, 0]).unwrap();
     bytes[at + 1] = 4;
     let mut again = loaded(&bytes).unwrap();

@@ -1,7 +1,7 @@
-//! Streams as RDB data of type 19, which Redis 7.0 writes and every later one reads.
+//! Writes streams as RDB type 19, which Redis 7.0 writes and every later version reads.
 //!
-//! Guarantee: byte for byte what Redis 7.0 writes for the same stream, apart from entries that it keeps out of order after XSETID, and
-//! counts of deliveries that exceed 32 bits.
+//! The output is byte-identical to that of Redis 7.0, except for entries that Redis keeps out of order after XSETID,
+//! and delivery counts over 32 bits.
 
 use crate::rdb::length;
 use crate::rdb::packed_write::ListpackWriter;
@@ -17,8 +17,8 @@ pub fn write(out: &mut Vec<u8>, stream: &Stream, compression: Compression) {
     write_rest(out, stream, stream.len(), compression);
 }
 
-/// Appends some of the blocks, from an ID on and about `budget` bytes, as a stream of their own; the last part has the stream's counters and
-/// groups. Where the next part begins, if there is one.
+/// Appends about `budget` bytes of blocks, starting at ID `from`, as a self-contained stream. The last part carries the
+/// stream's counters and groups. Returns the ID at which the next part starts, if any.
 pub fn write_part(out: &mut Vec<u8>, stream: &Stream, from: Id, budget: usize, compression: Compression) -> Option<Id> {
     let mut blocks = Vec::new();
     let next = write_blocks(&mut blocks, stream, from, budget, compression);
@@ -42,18 +42,19 @@ pub fn write_part(out: &mut Vec<u8>, stream: &Stream, from: Id, budget: usize, c
     next
 }
 
-/// Appends blocks from an ID on, behind their number, until `out` is `enough` long. Where to go on, if there are more.
+/// Appends blocks starting at ID `from`, without their count, until `out` is at least `target_len` bytes long. Returns
+/// the ID of the next block, if any.
 pub fn write_blocks(
     out: &mut Vec<u8>,
     stream: &Stream,
     from: Id,
-    enough: usize,
+    target_len: usize,
     compression: Compression,
 ) -> Option<Id> {
     // Holds a listpack before it is compressed.
     let mut listpack = Vec::new();
     for block in stream.log().blocks_from(from) {
-        if out.len() >= enough {
+        if out.len() >= target_len {
             return Some(block.first());
         }
         listpack.clear();
@@ -64,7 +65,7 @@ pub fn write_blocks(
     None
 }
 
-/// Appends what comes behind the blocks, which have so many entries.
+/// Appends the counters and groups that follow the blocks. `entries` is the entry count of those blocks.
 pub fn write_rest(out: &mut Vec<u8>, stream: &Stream, entries: u64, compression: Compression) {
     let log = stream.log();
     length::write(out, entries);
@@ -76,7 +77,7 @@ pub fn write_rest(out: &mut Vec<u8>, stream: &Stream, entries: u64, compression:
     stream.groups().for_each(|group| write_group(out, group, compression));
 }
 
-/// Appends a block as the listpack that Redis has it in.
+/// Appends a block in Redis's listpack layout.
 pub(super) fn write_block(out: &mut Vec<u8>, block: &Block) {
     let mut listpack = ListpackWriter::new(out);
     let int = |listpack: &mut ListpackWriter<'_>, number: i64| listpack.push(Item::Int(number));
