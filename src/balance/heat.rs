@@ -1,31 +1,34 @@
-//! Places the borders between cores by where command time is spent, and pins the slots that are hot or large.
+//! Places the slot range borders between shards by *heat* (sampled command time), and pins hot or large slots.
 //!
-//! A map is planned on one batch of sampled commands and must prove better on the next, so neither noise nor one slow command moves a border.
+//! A map is planned on one batch of sampled commands and must also be better on the next batch, so neither noise nor
+//! one slow command moves a border.
 
 use std::ops::Range;
 
 use super::{Decision, PATIENCE, REGRET_MS, Sample, move_ms};
 use crate::slots::{SLOTS, SlotMap};
 
-/// Sampled commands per active core that complete a batch.
+/// The number of sampled commands per active shard that completes a batch.
 const BATCH_PER_CORE: usize = 64;
-/// So does this much sampled time per active core, for commands that are few and slow.
+/// The sampled time per active shard that also completes a batch, for workloads with few, slow commands.
 const BATCH_MICROS_PER_CORE: u64 = 200_000;
 /// The shortest time that a batch covers.
 const BATCH_MS: u64 = 300;
-/// Sampled commands that a batch holds. Further ones are dropped.
+/// The maximum number of sampled commands in a batch. Further samples are dropped.
 const BATCH_LIMIT: usize = 16 * 1024;
-/// The share of heat that is taken to be even, so that slots without samples are spread too.
+/// The share of heat that is assumed to be uniform, so that slots without samples are spread too.
 const EVEN_SHARE: f64 = 0.05;
-/// Ratio by which a new map must relieve the hottest core.
+/// The factor by which a new map must reduce the heat of the hottest shard.
 const RELIEF: f64 = 1.3;
-/// Or by which it must raise the heat that is isolated. It is large, so that two slots that are about as hot do not take turns.
+/// The factor by which a new map must raise the isolated heat, as an alternative to [`RELIEF`]. It is large so that two
+/// similarly hot slots do not alternate.
 const MORE_ISOLATED: f64 = 4.0;
-/// A core for a hot slot, and one for all others.
+/// The minimum shard count for isolating a hot slot: one shard for that slot, and one for all others.
 pub const ISOLATING_CORES: usize = 2;
-/// Commands from this duration on delay others in spite of time slices, which never interrupt one. Each of them is a sample of its own.
+/// Commands that take at least this long delay others, because time slices never interrupt a command. Every such
+/// command is sampled.
 const SLOW_MICROS: u32 = 200;
-/// The share of a core's time from which the slow commands of one slot disturb, and for how long after that it counts as doing so.
+/// A slot is *disturbing* once its slow commands take this share of a shard's time, and stays so for `DISTURBING_MS`.
 const DISTURBING: f64 = 0.2;
 const DISTURBING_MS: u64 = 10_000;
 
@@ -34,24 +37,24 @@ pub struct Heat {
     batch: Vec<(u16, u32)>,
     batch_ms: u64,
     batch_micros: u64,
-    /// The last two complete batches, and whether they are still to be compared with the current map.
+    /// The last two complete batches. `is_fresh` is set until they have been compared with the current map.
     older: Profile,
     newer: Profile,
     is_fresh: bool,
-    /// When borders last moved, and how long they rest. The rest doubles while the heat keeps wandering.
+    /// When borders last moved. `rest_ms` is the cooldown, which doubles while the heat keeps shifting.
     moved_ms: u64,
     rest_ms: u64,
-    /// The slot that leads in both batches.
+    /// The slot that is hottest in both batches.
     hottest: Option<u16>,
-    /// The last one that was disturbing, and until when it counts as that.
+    /// The last disturbing slot, and the time at which that status expires.
     disturbing: Option<(u16, u64)>,
-    /// Slots that are too large to move, with their cores.
+    /// Slots that are too large to move, with their shards.
     pub large: Vec<(u16, usize)>,
 }
 
 impl Heat {
     pub fn add(&mut self, sample: &Sample) {
-        // Thinned out by time, so that no slow command is lost among many quick ones.
+        // Downsample by command time, so that no slow command is lost among many quick ones.
         let all_micros: u64 = sample.heat.iter().map(|(_, micros)| u64::from(*micros)).sum();
         let period = 1 + all_micros / (2 * BATCH_PER_CORE * sample.active).min(BATCH_LIMIT / 4) as u64;
         let mut due = 0;
@@ -78,25 +81,27 @@ impl Heat {
         }
     }
 
-    /// The hot slot behind which commands on other slots wait. More cores would not raise the throughput then, so the model does not ask for them.
+    /// Returns the hot slot that delays commands on other slots. More shards would not raise throughput in that case,
+    /// so the model does not ask for them.
     pub fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
         self.disturbing.filter(|(_, until_ms)| now_ms < *until_ms).map(|(slot, _)| slot)
     }
 
-    /// The hottest slot's share of the command time, if it stands out from the noise and is still in use.
+    /// Returns the hottest slot's share of the command time, or 0 unless it stands out from the noise and is still in
+    /// use.
     pub fn hottest_share(&self, sample: &Sample) -> f64 {
         let hot = self.newer.hot_slots(BATCH_PER_CORE / 2);
         let hottest = hot.first().filter(|hottest| sample.heat.iter().any(|(slot, _)| slot == *hottest));
         hottest.map_or(0.0, |&slot| (self.newer.share(&(slot..slot + 1)) / (1.0 - EVEN_SHARE)).min(1.0))
     }
 
-    /// The map for a new number of active cores: even, unless the heat calls for another.
-    pub fn map(&self, active: usize, cores: usize) -> SlotMap {
-        let even = Profile::default().plan(active, cores, &self.large);
+    /// Returns the map for a new number of active shards. It is even unless the heat justifies other borders.
+    pub fn map(&self, active: usize, shards: usize) -> SlotMap {
+        let even = Profile::default().plan(active, shards, &self.large);
         self.improve(&even, active).unwrap_or(even)
     }
 
-    /// Better borders between the same cores.
+    /// Returns a decision to move the borders between the active shards, if that is an improvement.
     pub fn rebalance(&mut self, sample: &Sample, current: &SlotMap) -> Option<Decision> {
         let (active, rested_ms) = (sample.active, sample.now_ms.saturating_sub(self.moved_ms));
         if !std::mem::take(&mut self.is_fresh) || rested_ms < self.rest_ms {
@@ -127,26 +132,27 @@ impl Heat {
     }
 }
 
-/// Whether other commands have met many slow ones of this slot.
+/// Returns whether many slow commands on `slot` ran alongside commands on other slots.
 fn disturbs(slot: u16, sample: &Sample) -> bool {
     let seconds = sample.elapsed_ms as f64 / 1000.0;
     let slow = || sample.heat.iter().filter(|(sampled, micros)| *sampled == slot && *micros >= SLOW_MICROS);
     // A quick command looks slow if its thread was preempted.
     let share = slow().map(|(_, micros)| f64::from(*micros) / 1e6).sum::<f64>() / seconds - sample.total.waited;
-    // Few quick commands are seldom sampled, but they are counted, if not over exactly the same time.
+    // Infrequent quick commands are rarely sampled. The command counter includes them, although it covers a slightly
+    // different interval.
     let has_others = sample.heat.iter().any(|(sampled, _)| *sampled != slot)
         || sample.total.commands * seconds > 1.1 * slow().count() as f64 + 0.5;
     share >= DISTURBING && has_others
 }
 
-/// A slot with its core and its share of the heat.
+/// A pinned slot with its shard and its share of the heat.
 struct Pin {
     slot: u16,
-    core: usize,
+    shard: usize,
     share: f64,
 }
 
-/// The sampled slots in ascending order, each with the microseconds up to and including it.
+/// The sampled slots in ascending order, each with the cumulative microseconds up to and including it.
 #[derive(Default)]
 struct Profile(Vec<(u16, f64)>);
 
@@ -157,15 +163,15 @@ impl Profile {
         batch.sort_unstable();
         let mut sum = 0.0;
         let sums = batch.chunk_by(|a, b| a.0 == b.0).map(|same| {
-            // A slot's longest sample counts only as much as its second longest: the thread may have been preempted.
-            let most = same.iter().nth_back(1).map_or(0, |(_, micros)| *micros).max(median);
-            sum += same.iter().map(|(_, micros)| f64::from(*micros.min(&most))).sum::<f64>();
+            // Cap a slot's longest sample at its second longest, because the thread may have been preempted.
+            let cap = same.iter().nth_back(1).map_or(0, |(_, micros)| *micros).max(median);
+            sum += same.iter().map(|(_, micros)| f64::from(*micros.min(&cap))).sum::<f64>();
             (same[0].0, sum)
         });
         Profile(sums.collect())
     }
 
-    /// The share of the heat in the slots before `end`.
+    /// Returns the share of the heat in the slots before `end`.
     fn below(&self, end: u16) -> f64 {
         let even = f64::from(end) / f64::from(SLOTS);
         let Some((_, total)) = self.0.last() else { return even };
@@ -177,19 +183,19 @@ impl Profile {
         self.below(slots.end) - self.below(slots.start)
     }
 
-    /// The share of the hottest core.
+    /// Returns the hottest shard's share of the heat.
     fn peak(&self, map: &SlotMap) -> f64 {
         let mut shares = vec![0.0; map.cores()];
-        map.runs().for_each(|(slots, core)| shares[core] += self.share(&slots));
+        map.runs().for_each(|(slots, shard)| shares[shard] += self.share(&slots));
         shares.into_iter().fold(0.0, f64::max)
     }
 
-    /// The share of the slots whose cores have no range.
+    /// Returns the share of the heat in isolated slots, whose shards own no range.
     fn isolated(&self, map: &SlotMap) -> f64 {
         map.runs().filter(|(slots, _)| map.isolates(slots.start)).map(|(slots, _)| self.share(&slots)).sum()
     }
 
-    /// Slots with more than one core's fair share, hottest first. They are fewer than the cores.
+    /// Returns the slots with more than one shard's fair share, hottest first. There are fewer than `active`.
     fn hot_slots(&self, active: usize) -> Vec<u16> {
         let fair = self.0.last().map_or(0.0, |(_, total)| total / active as f64);
         let mut before = 0.0;
@@ -199,57 +205,58 @@ impl Profile {
         hot.into_iter().take(active - 1).map(|(slot, _)| slot).collect()
     }
 
-    /// The core of each large slot: its own, unless that is not active, or the slot is in use and hotter large ones overload that core already.
-    /// One that has to leave is pinned too, so that it moves once and not over every border on the way.
+    /// Chooses a shard for each large slot. A slot stays on its shard unless that shard is inactive, or the slot is in
+    /// use and hotter large slots already overload the shard. A slot that must move is pinned too, so that it moves
+    /// once instead of crossing every border on the way.
     fn place_large(&self, active: usize, large: &[(u16, usize)]) -> Vec<Pin> {
         let pin =
-            |&(slot, core): &(u16, usize)| Pin { slot, core: core % active, share: self.share(&(slot..slot + 1)) };
+            |&(slot, shard): &(u16, usize)| Pin { slot, shard: shard % active, share: self.share(&(slot..slot + 1)) };
         let mut pins: Vec<Pin> = large.iter().map(pin).collect();
         pins.sort_by(|a, b| b.share.total_cmp(&a.share));
         let mut shares = vec![0.0f64; active];
         // A slot without samples has no more than an even share.
-        for Pin { core, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {
-            if shares[*core] > 0.0 && shares[*core] + *share > RELIEF / active as f64 {
-                *core = (0..active).min_by(|a, b| shares[*a].total_cmp(&shares[*b])).unwrap_or(*core);
+        for Pin { shard, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {
+            if shares[*shard] > 0.0 && shares[*shard] + *share > RELIEF / active as f64 {
+                *shard = (0..active).min_by(|a, b| shares[*a].total_cmp(&shares[*b])).unwrap_or(*shard);
             }
-            shares[*core] += *share;
+            shares[*shard] += *share;
         }
         pins
     }
 
-    /// Pins the large slots, and gives each hot slot a core. The other cores get equal heat.
-    fn plan(&self, active: usize, cores: usize, large: &[(u16, usize)]) -> SlotMap {
+    /// Plans a map that pins the large slots and gives each hot slot its own shard. The other shards get equal heat.
+    fn plan(&self, active: usize, shards: usize, large: &[(u16, usize)]) -> SlotMap {
         let (hot, mut pins) = (self.hot_slots(active), self.place_large(active, large));
         let mut sharing: Vec<usize> = (0..active).collect();
-        sharing.retain(|core| !pins.iter().any(|pin| pin.core == *core && hot.contains(&pin.slot)));
+        sharing.retain(|shard| !pins.iter().any(|pin| pin.shard == *shard && hot.contains(&pin.slot)));
         for slot in hot {
             if pins.iter().all(|pin| pin.slot != slot) {
-                let empty = sharing.iter().rposition(|core| pins.iter().all(|pin| pin.core != *core));
-                let core = sharing.remove(empty.unwrap_or(sharing.len() - 1));
-                pins.push(Pin { slot, core, share: self.share(&(slot..slot + 1)) });
+                let empty = sharing.iter().rposition(|shard| pins.iter().all(|pin| pin.shard != *shard));
+                let shard = sharing.remove(empty.unwrap_or(sharing.len() - 1));
+                pins.push(Pin { slot, shard, share: self.share(&(slot..slot + 1)) });
             }
         }
         let pinned =
             |counts: &dyn Fn(&Pin) -> bool| pins.iter().filter(|pin| counts(pin)).map(|pin| pin.share).sum::<f64>();
         let below = |end: u16| self.below(end) - pinned(&|pin| pin.slot < end);
-        // So that no range consists of other cores' pinned slots.
+        // This minimum length ensures that no range consists only of slots pinned to other shards.
         let shortest = (pins.len() + 1).min(usize::from(SLOTS) / active) as u16;
-        let (mut counts, mut start) = (vec![0; cores], 0);
-        for (at, &core) in sharing.iter().enumerate() {
+        let (mut counts, mut start) = (vec![0; shards], 0);
+        for (at, &shard) in sharing.iter().enumerate() {
             let rest = &sharing[at..];
-            let fair = (below(SLOTS) - below(start) + pinned(&|pin| rest.contains(&pin.core))) / rest.len() as f64;
-            let wanted = below(start) + fair - pinned(&|pin| pin.core == core);
+            let fair = (below(SLOTS) - below(start) + pinned(&|pin| rest.contains(&pin.shard))) / rest.len() as f64;
+            let wanted = below(start) + fair - pinned(&|pin| pin.shard == shard);
             let last = SLOTS - shortest * (rest.len() as u16 - 1);
             let end = if rest.len() == 1 { last } else { nearest(start + shortest, last, wanted, below) };
-            counts[core] = end - std::mem::replace(&mut start, end);
+            counts[shard] = end - std::mem::replace(&mut start, end);
         }
         SlotMap::with_counts(&counts)
             .expect("the last range ends with the last slot")
-            .pinning(pins.iter().map(|pin| (pin.slot, pin.core)))
+            .pinning(pins.iter().map(|pin| (pin.slot, pin.shard)))
     }
 }
 
-/// The number from `low` to `high` at which a rising function is nearest to `wanted`.
+/// Returns the argument in `low..=high` at which an increasing function is nearest to `wanted`.
 fn nearest(mut low: u16, mut high: u16, wanted: f64, function: impl Fn(u16) -> f64) -> u16 {
     while high - low > 1 {
         let middle = low.midpoint(high);

@@ -1,50 +1,53 @@
-//! What is measured, its average over noisy samples, and when it counts as another load.
+//! Load measurements: the metrics, their average over noisy samples, and detection of a change of load.
 
 use std::fmt;
 use std::ops::Range;
 
 /// The time after which samples fade out of the averages.
 const MEMORY_MS: u64 = 2_000;
-/// Ratio from which a difference between two figures is not noise.
+/// The ratio above which a difference between two values is not noise.
 const DIFFERENT: f64 = 1.6;
-/// So many samples in a row that differ from the average are a new load. Nothing is decided on fewer.
+/// The number of consecutive outlier samples that indicates a new load. No decision is made on fewer samples.
 const STEP_SAMPLES: u32 = 3;
-/// A load has receded when its throughput is below this share of what it was.
+/// A load has receded when its throughput is below this fraction of its earlier value.
 const RECEDED: f64 = 0.75;
-/// From this age on a load is settled.
+/// The age at which a load counts as settled.
 pub const SETTLED_MS: u64 = 1_000;
-/// The part of a change in the time per command that is put down to the speed of the machine, and the largest ratio. Contention between cores slows
-/// commands too.
+/// The fraction of a change in time per command that is attributed to machine speed, and the largest such ratio.
+/// Contention between shards also slows commands.
 const SPEED_SHARE: f64 = 0.9;
 const SPEED_RANGE: f64 = 1.25;
-/// Ratios in the time per command that may be a drift of that speed. Below them is noise, and above them the commands have changed.
+/// The ratios of time per command that may be drift in machine speed. Smaller ratios are noise, and larger ones mean
+/// that the commands have changed.
 const DRIFT: Range<f64> = 1.04..1.35;
-/// Idle share of the cores, and sleeps per pipeline, below which they are saturated.
+/// Shards are saturated if both their idle share and their sleeps per pipeline are below this value.
 const SATURATED: f64 = 0.03;
 /// A stream that is not read from clients counts as pipelines of this depth.
 const DEEPEST_PIPELINE: f64 = 1000.0;
-/// CPU share below which the figures are too erratic to show a new load.
+/// The CPU share below which the metrics are too erratic to indicate a new load.
 const IDLE: f64 = 0.1;
 
-/// What one core does in a second, or the sum over several.
+/// The per-second load of one shard, or the sum over several shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoreLoad {
-    /// Seconds on a processor, and waiting for one.
+    /// Seconds on a CPU. `waited` is seconds in the run queue.
     pub busy: f64,
     pub waited: f64,
-    /// Commands of its own clients and of the primary's stream, and the seconds that they ran on any core.
+    /// Commands from the shard's own clients and from the replication stream. `executing` is their run time in seconds,
+    /// on any shard.
     pub commands: f64,
     pub executing: f64,
     /// Reads from clients.
     pub reads: f64,
-    /// Commands sent to other cores, and the batches that carried them.
+    /// Commands sent to other shards. `batches` counts the batches that carried them.
     pub hops: f64,
     pub batches: f64,
-    /// Commands with keys in several slots, blocks and scripts, whether or not they have crossed cores.
+    /// Multi-slot commands, MULTI blocks and scripts, whether or not they crossed shards.
     pub coordinated: f64,
-    /// Times that it went to sleep.
+    /// The number of times the executor went to sleep.
     pub parks: f64,
-    /// Connections in use, and those of them that wait for their turn or for another core at the end of the sample.
+    /// Connections in use. `queued` counts the ones waiting for their turn or for another shard at the end of the
+    /// sample.
     pub clients: f64,
     pub queued: f64,
 }
@@ -64,12 +67,12 @@ impl CoreLoad {
         self.queued += weight * other.queued;
     }
 
-    /// Pipelines per second.
+    /// Returns pipelines per second.
     pub fn rounds(&self) -> f64 {
         self.reads.max(self.commands / DEEPEST_PIPELINE).max(1.0)
     }
 
-    /// Seconds per command.
+    /// Returns seconds per command.
     fn command_time(&self) -> f64 {
         self.executing.max(1e-9) / self.commands.max(1.0)
     }
@@ -81,37 +84,38 @@ pub struct Sample {
     pub now_ms: u64,
     pub elapsed_ms: u64,
     pub active: usize,
-    /// The sum over the active cores.
+    /// The sum over the active shards.
     pub total: CoreLoad,
-    /// Processors that the cores use or that are idle, if that was measured.
+    /// The number of CPUs that are idle or used by the shards, if measured.
     pub processors: Option<f64>,
     /// Slot and microseconds of sampled commands. Slots may repeat.
     pub heat: Vec<(u16, u32)>,
-    /// The work of moving all slots, in segments and single keys that change tables.
+    /// The cost of moving all slots, counted in segments and single keys that change tables.
     pub transfers: usize,
 }
 
-/// The average of samples.
+/// A moving average of samples.
 #[derive(Clone, Copy, Default)]
 pub struct Load {
     pub active: usize,
     pub total: CoreLoad,
     pub processors: Option<f64>,
-    /// How long it has lasted.
+    /// How long this load has lasted.
     pub age_ms: u64,
-    /// It began with a step in the load, not with a move.
+    /// Whether this load began with a step change in the traffic rather than with a slot move.
     pub follows_step: bool,
     samples: u32,
 }
 
 impl Load {
-    /// Whether connections, pipeline depth and the cost of a command are alike. They depend little on the number of cores.
+    /// Returns whether the connection count, pipeline depth and cost per command are similar. These depend little on
+    /// the shard count.
     pub fn has_shape_of(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
         // A few clients more or less may be a monitor or an operator.
         is_near(a.clients + 4.0, b.clients + 4.0)
             && is_near(a.commands * (b.reads + 1.0), b.commands * (a.reads + 1.0))
-            // Twice the tolerance: this one varies with the speed of the machine.
+            // Twice the tolerance, because the cost per command varies with machine speed.
             && is_near((a.executing * b.commands).sqrt(), (b.executing * a.commands).sqrt())
     }
 
@@ -119,22 +123,23 @@ impl Load {
         self.has_shape_of(other) && is_near(self.total.commands, other.total.commands)
     }
 
-    /// Whether this is the other load, or more of it.
+    /// Returns whether this load has the shape of `other` and has not receded from it.
     pub fn covers(&self, other: &Load) -> bool {
         self.has_shape_of(other) && self.total.commands > RECEDED * other.total.commands
     }
 
-    /// Measurements of one load, had the machine been equally fast for all, and the factor on the rates of each. The speed shows in the time per command.
+    /// Normalises measurements of one load to a common machine speed, which is estimated from the time per command.
+    /// Also returns the factor applied to the rates of each measurement.
     pub fn at_one_speed(loads: &[Load]) -> (Vec<Load>, Vec<f64>) {
-        let mean = |figure: fn(&CoreLoad) -> f64| {
-            loads.iter().map(|load| figure(&load.total).ln()).sum::<f64>() / loads.len() as f64
+        let mean = |metric: fn(&CoreLoad) -> f64| {
+            loads.iter().map(|load| metric(&load.total).ln()).sum::<f64>() / loads.len() as f64
         };
         let command = mean(CoreLoad::command_time).exp();
         let pipeline = mean(|total| total.commands.max(1.0) / total.rounds()).exp();
         let scaled = |&(mut load): &Load| {
             let scale = (load.total.command_time() / command).powf(SPEED_SHARE).clamp(1.0 / SPEED_RANGE, SPEED_RANGE);
             let CoreLoad { commands, coordinated, reads, hops, batches, parks, .. } = &mut load.total;
-            // The depth of the pipeline is the same for all, so the reads would only add their noise.
+            // All measurements have the same pipeline depth, so the measured reads would only add noise.
             *reads = *commands / pipeline;
             for count in [commands, coordinated, reads, hops, batches, parks] {
                 *count *= scale;
@@ -144,13 +149,13 @@ impl Load {
         loads.iter().map(scaled).unzip()
     }
 
-    /// Whether it serves no more than the other one, on a machine that has become slower.
+    /// Returns whether the machine has become slower since `other` and throughput has not risen.
     pub fn is_slowed_from(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
         DRIFT.contains(&(a.command_time() / b.command_time())) && a.commands < DRIFT.start * b.commands
     }
 
-    /// Whether clearly more clients wait than under the other one, or the cores have clearly less time to spare.
+    /// Returns whether clearly more clients are queueing than under `other`, or the shards have clearly less idle time.
     pub fn is_more_crowded_than(&self, other: &Load) -> bool {
         self.total.queued + 1.0 > DIFFERENT * (other.total.queued + 1.0)
             || other.idle_share() + SATURATED > DIFFERENT * (self.idle_share() + SATURATED)
@@ -160,12 +165,12 @@ impl Load {
         self.idle_share() < SATURATED && self.total.parks < SATURATED * self.total.rounds()
     }
 
-    /// The part of their time in which the cores have nothing to do.
+    /// Returns the fraction of time in which the shards are idle.
     pub fn idle_share(&self) -> f64 {
         (1.0 - (self.total.busy + self.total.waited) / self.active as f64).max(0.0)
     }
 
-    /// Processors that no other thread wants.
+    /// Returns the number of CPUs that no other thread wants.
     pub fn free_processors(&self) -> f64 {
         self.processors.unwrap_or(self.active as f64) - self.total.waited
     }
@@ -197,13 +202,13 @@ impl fmt::Display for Load {
     }
 }
 
-/// The load since the last move or the last step in the load.
+/// The load since the last slot move or step change in the traffic.
 #[derive(Default)]
 pub struct Window {
     steady: Load,
-    /// How many of the latest samples differ from `reference`, which is `steady` without them.
+    /// The number of latest samples that differ from `reference`, which is `steady` without those samples.
     outliers: u32,
-    /// The last of those that agree with each other. The ones before them were a transition.
+    /// The average of the latest outliers that agree with each other. Earlier outliers were a transition.
     candidate: Load,
     reference: Load,
 }
@@ -213,7 +218,7 @@ impl Window {
         self.steady.is_settled() && self.outliers == 0
     }
 
-    /// Returns the load, unless it is too young or may just be changing.
+    /// Adds a sample. Returns the load, unless it has too few samples or may be changing.
     pub fn add(&mut self, sample: &Sample) -> Option<Load> {
         let mut new = Load::default();
         new.add(sample);

@@ -6,15 +6,17 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use super::CoreLoad;
-use crate::types::dice::Dice;
+use crate::types::rng::Dice;
 
-/// As in the runtime: with so many connections in a millisecond, a core sleeps until it has so many events or this time has passed.
+/// Event coalescing, as in the runtime: `(connections, events, wait)`. A shard with that many active connections per
+/// millisecond sleeps until it has `events` events or `wait` has passed.
 const GATHER: (usize, usize, f64) = (16, 4, 25.0);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Machine {
     pub processors: usize,
-    /// Processor time of a read with its write, a wake-up, a batch's way to another core and back, and each command in it.
+    /// CPU time for a read with its write. The next fields are the CPU time for a wake-up, for a batch's round trip to
+    /// another shard, and for each command in a batch.
     pub read_write: f64,
     pub wake_up: f64,
     pub batch: f64,
@@ -33,9 +35,9 @@ pub struct Workload {
     /// Requests per second of an open load; infinite for a closed loop.
     pub offered: f64,
     pub network: f64,
-    /// All connections come from one thread, on the last processor without a neighbour.
+    /// Whether all connections come from one local thread, which runs on the last CPU that has no neighbour.
     pub local_client: bool,
-    /// So many of the last processors have another thread that always wants to run.
+    /// The number of CPUs, counted from the last, that are shared with an always runnable thread.
     pub neighbours: usize,
     /// The share of commands that go to one slot.
     pub hot: f64,
@@ -47,11 +49,11 @@ impl Workload {
         Workload { connections, pipeline, command, offered, network: 0.0, local_client: false, neighbours: 0, hot: 0.0 }
     }
 
-    /// Equal for equal arguments of [`Machine::serve`].
+    /// Returns a cache key for the arguments of [`Machine::serve`].
     pub fn key(self, shares: &[f64]) -> Vec<u64> {
         let Workload { connections, pipeline, command, offered, network, local_client, neighbours, hot } = self;
         let counts = [connections, pipeline, local_client.into(), neighbours].map(|count| count as u64);
-        [command, offered, network, hot].iter().chain(shares).map(|figure| figure.to_bits()).chain(counts).collect()
+        [command, offered, network, hot].iter().chain(shares).map(|metric| metric.to_bits()).chain(counts).collect()
     }
 
     pub fn open(offered: f64) -> Workload {
@@ -59,19 +61,19 @@ impl Workload {
     }
 }
 
-/// A steady state: the sum over the cores, and the processors that nobody uses.
+/// A steady state: the load summed over the shards, and the number of idle CPUs.
 #[derive(Clone, Copy)]
 pub struct State {
     pub total: CoreLoad,
     pub idle: f64,
 }
 
-pub fn uniform(dice: &mut Dice) -> f64 {
-    (dice.below(1 << 30) as f64 + 0.5) / f64::from(1 << 30)
+pub fn uniform(rng: &mut Dice) -> f64 {
+    (rng.below(1 << 30) as f64 + 0.5) / f64::from(1 << 30)
 }
 
-pub fn log_uniform(dice: &mut Dice, low: f64, high: f64) -> f64 {
-    low * (high / low).powf(uniform(dice))
+pub fn log_uniform(rng: &mut Dice, low: f64, high: f64) -> f64 {
+    low * (high / low).powf(uniform(rng))
 }
 
 impl Machine {
@@ -79,31 +81,32 @@ impl Machine {
         Machine { processors, read_write: 8.0, wake_up: 7.0, batch: 1.0, hop: 0.1, client: 15.0, turn: 500.0 }
     }
 
-    /// Each cost is between half and twice what was measured.
-    pub fn random(processors: usize, dice: &mut Dice) -> Machine {
+    /// Returns a machine whose costs are each between half and twice the measured value.
+    pub fn random(processors: usize, rng: &mut Dice) -> Machine {
         let mut machine = Machine::measured(processors);
         let Machine { read_write, wake_up, batch, hop, client, turn, .. } = &mut machine;
         for cost in [read_write, wake_up, batch, hop, client, turn] {
-            *cost *= log_uniform(dice, 0.5, 2.0);
+            *cost *= log_uniform(rng, 0.5, 2.0);
         }
         machine
     }
 
-    /// `shares` has the part of the commands that each active core executes.
+    /// Simulates `load` and returns the steady state. `shares` holds the fraction of the commands that each active
+    /// shard executes.
     pub fn serve(self, load: Workload, shares: &[f64]) -> State {
         let mut run = Run::new(self, load, shares);
         run.advance(3 * load.connections + 300);
         let began = run.now;
-        for core in &mut run.cores {
-            (core.tally, core.useful, core.began) = (CoreLoad::default(), 0.0, core.done.max(began));
+        for shard in &mut run.shards {
+            (shard.tally, shard.useful, shard.began) = (CoreLoad::default(), 0.0, shard.done.max(began));
         }
         run.advance(5 * load.connections + 3000);
         let (mut total, mut rounds) = (CoreLoad::default(), 0.0);
-        for core in &run.cores {
-            let span = (core.done.max(run.now) - core.began).max(1.0);
-            total.add(&core.tally, 1.0 / span);
-            // By the work done, since replies come in waves.
-            rounds += core.useful / span / (self.read_write + load.pipeline as f64 * load.command);
+        for shard in &run.shards {
+            let span = (shard.done.max(run.now) - shard.began).max(1.0);
+            total.add(&shard.tally, 1.0 / span);
+            // Estimate from the work done, since replies come in waves.
+            rounds += shard.useful / span / (self.read_write + load.pipeline as f64 * load.command);
         }
         for count in [&mut total.hops, &mut total.batches, &mut total.parks] {
             *count *= 1e6;
@@ -114,20 +117,20 @@ impl Machine {
         total.clients = load.connections as f64;
         let client = if load.local_client { rounds * run.client_time() } else { 0.0 };
         let unshared = self.processors.saturating_sub(load.neighbours);
-        let used = |core: &Core| core.tally.busy / (core.done.max(run.now) - core.began).max(1.0);
+        let used = |shard: &Core| shard.tally.busy / (shard.done.max(run.now) - shard.began).max(1.0);
         State {
             total,
-            idle: (unshared as f64 - run.cores.iter().take(unshared).map(used).sum::<f64>() - client).max(0.0),
+            idle: (unshared as f64 - run.shards.iter().take(unshared).map(used).sum::<f64>() - client).max(0.0),
         }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    /// Of a connection.
+    /// `Request` and `Reply` carry a connection index.
     Request(u32),
     Reply(u32),
-    /// Of a core.
+    /// The remaining events carry a shard index.
     Post(u32),
     Tick(u32),
     Gathered(u32),
@@ -145,7 +148,7 @@ struct Core {
     inbox: Vec<Batch>,
     outbox: Vec<(usize, Batch)>,
     is_awake: bool,
-    /// When its last work ended.
+    /// The time at which the shard's last work ended.
     done: f64,
     connections: usize,
     recent_reads: VecDeque<f64>,
@@ -165,37 +168,37 @@ struct Connection {
 struct Run {
     machine: Machine,
     load: Workload,
-    /// A random entry is the owner of a random command.
+    /// Shard indices, repeated in proportion to their share of the commands, for picking a random owner.
     owners: Vec<usize>,
-    cores: Vec<Core>,
+    shards: Vec<Core>,
     connections: Vec<Connection>,
-    /// When each processor is free.
+    /// The time at which each CPU becomes free.
     free: Vec<f64>,
     events: BinaryHeap<Reverse<(u64, Event)>>,
     now: f64,
-    dice: Dice,
+    rng: Dice,
 }
 
 impl Run {
     fn new(machine: Machine, load: Workload, shares: &[f64]) -> Run {
-        let entries = |(core, share): (usize, &f64)| std::iter::repeat_n(core, (share * 8192.0).round() as usize);
+        let entries = |(shard, share): (usize, &f64)| std::iter::repeat_n(shard, (share * 8192.0).round() as usize);
         let mut run = Run {
             machine,
             load,
             owners: shares.iter().enumerate().flat_map(entries).collect(),
-            cores: shares.iter().map(|_| Core::default()).collect(),
+            shards: shares.iter().map(|_| Core::default()).collect(),
             connections: Vec::new(),
             free: vec![0.0; machine.processors],
             events: BinaryHeap::new(),
             now: 0.0,
-            dice: Dice::new(1),
+            rng: Dice::new(1),
         };
-        // Each connection is on the core with the least work.
+        // Assign each connection to the shard with the least work.
         let mut work: Vec<f64> = shares.iter().map(|share| share * load.pipeline as f64 * load.command).collect();
         for id in 0..load.connections {
             let home = (0..work.len()).min_by(|a, b| work[*a].total_cmp(&work[*b])).unwrap();
             work[home] += (machine.read_write + load.pipeline as f64 * machine.hop) / load.connections as f64;
-            run.cores[home].connections += 1;
+            run.shards[home].connections += 1;
             run.connections.push(Connection { home, ..Connection::default() });
             run.ask(id as u32);
         }
@@ -213,21 +216,21 @@ impl Run {
             match event {
                 Event::Request(id) => {
                     let home = self.connections[id as usize].home;
-                    self.cores[home].reads.push_back(id);
+                    self.shards[home].reads.push_back(id);
                     self.wake(home);
                 }
                 Event::Reply(id) => {
                     replies -= 1;
                     self.ask(id);
                 }
-                Event::Post(core) => {
-                    while let Some((to, batch)) = self.cores[core as usize].outbox.pop() {
-                        self.cores[to].inbox.push(batch);
+                Event::Post(shard) => {
+                    while let Some((to, batch)) = self.shards[shard as usize].outbox.pop() {
+                        self.shards[to].inbox.push(batch);
                         self.wake(to);
                     }
                 }
-                Event::Tick(core) => self.tick(core as usize),
-                Event::Gathered(core) => self.wake(core as usize),
+                Event::Tick(shard) => self.tick(shard as usize),
+                Event::Gathered(shard) => self.wake(shard as usize),
             }
         }
     }
@@ -237,7 +240,7 @@ impl Run {
     }
 
     fn ask(&mut self, id: u32) {
-        let (load, time) = (self.load, self.client_time() * (0.5 + uniform(&mut self.dice)));
+        let (load, time) = (self.load, self.client_time() * (0.5 + uniform(&mut self.rng)));
         let mut ready = self.now + time;
         if load.local_client {
             let free = &mut self.free[self.machine.processors.saturating_sub(load.neighbours + 1)];
@@ -245,90 +248,91 @@ impl Run {
             ready = *free;
         }
         let due = &mut self.connections[id as usize].due;
-        *due -= uniform(&mut self.dice).ln() * 1e6 * (load.connections * load.pipeline) as f64 / load.offered;
+        *due -= uniform(&mut self.rng).ln() * 1e6 * (load.connections * load.pipeline) as f64 / load.offered;
         let arrival = due.max(ready + load.network);
         self.at(arrival, Event::Request(id));
     }
 
-    /// Returns when the work ends.
+    /// Charges `time` of work to shard `id`, and returns the time at which the work ends.
     fn work(&mut self, id: usize, time: f64) -> f64 {
         let has_neighbour = id + self.load.neighbours >= self.machine.processors;
-        let core = &mut self.cores[id];
+        let shard = &mut self.shards[id];
         self.free[id] = self.free[id].max(self.now) + if has_neighbour { 2.0 * time } else { time };
-        core.tally.busy += time;
-        core.tally.waited += self.free[id] - core.done.max(self.now) - time;
-        core.done = self.free[id];
-        core.done
+        shard.tally.busy += time;
+        shard.tally.waited += self.free[id] - shard.done.max(self.now) - time;
+        shard.done = self.free[id];
+        shard.done
     }
 
     fn wake(&mut self, id: usize) {
-        let core = &mut self.cores[id];
-        let events = core.reads.len() + core.inbox.len();
-        if core.is_awake || events == 0 {
+        let shard = &mut self.shards[id];
+        let events = shard.reads.len() + shard.inbox.len();
+        if shard.is_awake || events == 0 {
             return;
         }
-        let is_lively = core.recent_reads.get(GATHER.0 - 1).is_some_and(|read| self.now - read < 1000.0);
-        let gathered = core.done + GATHER.2;
-        if is_lively && core.connections >= GATHER.0 && events < GATHER.1 && self.now < gathered {
+        let is_lively = shard.recent_reads.get(GATHER.0 - 1).is_some_and(|read| self.now - read < 1000.0);
+        let gathered = shard.done + GATHER.2;
+        if is_lively && shard.connections >= GATHER.0 && events < GATHER.1 && self.now < gathered {
             return self.at(gathered, Event::Gathered(id as u32));
         }
-        core.is_awake = true;
-        core.tally.parks += 1.0;
+        shard.is_awake = true;
+        shard.tally.parks += 1.0;
         let awake = self.work(id, self.machine.wake_up);
         self.at(awake, Event::Tick(id as u32));
     }
 
-    /// Reads and messages are handled, then messages leave, then replies, which take three quarters of `read_write`.
+    /// Handles reads and messages, then sends messages, then sends replies. A reply costs three quarters of
+    /// `read_write`.
     fn tick(&mut self, id: usize) {
         let (Machine { read_write, batch, hop, turn, .. }, load) = (self.machine, self.load);
-        let core = &mut self.cores[id];
-        if core.reads.is_empty() && core.inbox.is_empty() {
-            core.is_awake = false;
+        let shard = &mut self.shards[id];
+        if shard.reads.is_empty() && shard.inbox.is_empty() {
+            shard.is_awake = false;
             return;
         }
         let (mut useful, mut answered, mut places) = (0.0, Vec::new(), [None::<u8>; 64]);
         while useful < turn
-            && let Some(from) = core.reads.pop_front()
+            && let Some(from) = shard.reads.pop_front()
         {
             let connection = &mut self.connections[from as usize];
             connection.read_at = self.now;
-            core.recent_reads.push_front(self.now);
-            core.recent_reads.truncate(GATHER.0);
+            shard.recent_reads.push_front(self.now);
+            shard.recent_reads.truncate(GATHER.0);
             for _ in 0..load.pipeline {
-                let owner = self.owners[self.dice.below(self.owners.len())];
+                let owner = self.owners[self.rng.below(self.owners.len())];
                 if owner != id {
                     let place = places[owner].get_or_insert_with(|| {
-                        core.outbox.push((owner, Batch { home: id, commands: Vec::new() }));
-                        core.outbox.len() as u8 - 1
+                        shard.outbox.push((owner, Batch { home: id, commands: Vec::new() }));
+                        shard.outbox.len() as u8 - 1
                     });
-                    core.outbox[usize::from(*place)].1.commands.push(from);
+                    shard.outbox[usize::from(*place)].1.commands.push(from);
                     connection.awaited += 1;
                 }
             }
             useful += read_write / 4.0 + (load.pipeline - connection.awaited) as f64 * load.command;
-            core.tally.hops += connection.awaited as f64;
+            shard.tally.hops += connection.awaited as f64;
             answered.extend((connection.awaited == 0).then_some(from));
         }
-        core.tally.batches += core.outbox.len() as f64;
+        shard.tally.batches += shard.outbox.len() as f64;
         // A third each for sending, executing and delivering.
-        let handled = core.outbox.iter().map(|(_, sent)| sent).chain(&core.inbox);
+        let handled = shard.outbox.iter().map(|(_, sent)| sent).chain(&shard.inbox);
         let crossing: f64 = handled.map(|each| (batch + hop * each.commands.len() as f64) / 3.0).sum();
-        for message in core.inbox.drain(..) {
+        for message in shard.inbox.drain(..) {
             if message.home != id {
                 useful += message.commands.len() as f64 * load.command;
-                core.outbox.push((message.home, message));
+                shard.outbox.push((message.home, message));
                 continue;
             }
             for from in message.commands {
                 let connection = &mut self.connections[from as usize];
                 connection.awaited -= 1;
                 if connection.awaited == 0 {
-                    core.tally.queued += self.now - connection.read_at;
+                    shard.tally.queued += self.now - connection.read_at;
                     answered.push(from);
                 }
             }
         }
-        core.useful += useful + answered.len() as f64 * read_write * 0.75;
+        shard.useful += useful + answered.len() as f64 * read_write * 0.75;
         let mut end = self.work(id, useful + crossing);
         self.at(end, Event::Post(id as u32));
         for to in answered {

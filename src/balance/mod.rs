@@ -1,10 +1,12 @@
-//! Decides how many cores serve and where the borders between their slots lie. `README.md` has the reasons and the measurements.
+//! The load balancer: decides how many shards are active and which slots each one owns. `README.md` has the rationale
+//! and the measurements.
 //!
-//! A model of the measured load names the number of cores. Measurements correct it while the load is new; after that only a large predicted gain causes a change.
+//! A model of the measured load predicts the best shard count. Measurements correct the prediction while the load is
+//! new. After that, only a large predicted gain causes a change.
 //!
 //! Invariants
-//! - a decision gives slots to exactly the first `active` cores, and `active` is in the allowed range
-//! - cores that were missed soon after a lull are kept through longer lulls
+//! - A decision gives slots to exactly the first `active` shards, and `active` is in the allowed range.
+//! - Shards that were needed again soon after a lull are kept through longer lulls.
 //!
 //! Knows nothing of threads, connections or the clock: time and measurements are inputs.
 
@@ -27,21 +29,22 @@ use heat::{Heat, ISOLATING_CORES};
 pub use load::{CoreLoad, Sample};
 use load::{Load, SETTLED_MS, Window};
 
-/// Processors in use below which one core is enough, and borders are not worth moving.
+/// The CPU usage, in CPUs, below which one shard is enough and borders are not worth moving.
 pub const WARM: f64 = 0.5;
-/// Cores that are needed again within this time were given back too early. Each time they are then kept twice as long, up to the second.
+/// Shards that are needed again within this time were released too early. Each such case doubles the hold time, up to
+/// `LONGEST_HOLD_MS`.
 const REGRET_MS: u64 = 60_000;
 const LONGEST_HOLD_MS: u64 = 600_000;
-/// How long other threads must have taken the processors before cores are given back for that: short jobs come and go.
+/// How long other threads must occupy the CPUs before shards are released for that reason. This ignores short jobs.
 const CONTENTION_MS: u64 = 10_000;
-/// Transfers that a core hands over in a millisecond: 0.5 µs each, at half duty.
+/// The number of transfers that a shard hands over per millisecond: 0.5 µs each, at a 50% duty cycle.
 const TRANSFERS_PER_MS: u64 = 1_000;
-/// A load must have lasted this many times as long as the move that it calls for.
+/// A load must have lasted this many times as long as the move that it would trigger.
 const PATIENCE: u64 = 4;
 /// The pause after a failed move. It doubles with each further failure.
 const RETRY_MS: RangeInclusive<u64> = 1_000..=60_000;
 
-/// A move to make. Its end is reported with [`Balancer::moved`] or [`Balancer::refused`].
+/// A slot move to carry out. Report its outcome with [`Balancer::moved`] or [`Balancer::refused`].
 #[derive(Clone, Debug)]
 pub struct Decision {
     pub active: usize,
@@ -55,22 +58,23 @@ pub struct Balancer {
     window: Window,
     heat: Heat,
     count: Count,
-    /// When a settled load is looked at next.
+    /// The time of the next evaluation of a settled load.
     look_ms: u64,
-    /// When all active cores were last needed, when some were last given back in a lull, and how long the next lull must last for that.
+    /// When all active shards were last needed. `released_ms` is when shards were last released in a lull, and
+    /// `hold_ms` is how long the next lull must last before a release.
     needed_ms: u64,
     released_ms: Option<u64>,
     hold_ms: u64,
-    /// The number of cores and the map before a move that is under way or has failed.
+    /// The shard count and the map from before a move that is in progress or has failed.
     fallback: Option<(usize, SlotMap)>,
-    /// The last decision only repairs a failed move, so its success does not end the back-off.
+    /// Whether the last decision only repairs a failed move. If so, its success does not end the back-off.
     is_repairing: bool,
     retry_ms: u64,
     paused_until_ms: u64,
 }
 
 impl Balancer {
-    /// Takes in a sample, and says what to change, if anything.
+    /// Records a sample and returns the change to make, if any.
     pub fn decide(&mut self, sample: &Sample, current: &SlotMap, allowed: RangeInclusive<usize>) -> Option<Decision> {
         let (active, now_ms) = (sample.active, sample.now_ms);
         if active == 0 || sample.elapsed_ms == 0 || now_ms < self.paused_until_ms {
@@ -78,21 +82,23 @@ impl Balancer {
         }
         self.heat.add(sample);
         let load = self.window.add(sample);
-        let most = (*allowed.end()).clamp(1, current.cores());
-        let least = (*allowed.start()).clamp(1, most);
-        self.fallback.take_if(|(cores, map)| *cores == active && map == current);
+        let max_shards = (*allowed.end()).clamp(1, current.cores());
+        let min_shards = (*allowed.start()).clamp(1, max_shards);
+        self.fallback.take_if(|(shards, map)| *shards == active && map == current);
         self.is_repairing = self.fallback.is_some();
         let change = match self.fallback {
-            Some((cores, _)) => Some((cores.clamp(least, most), Reason::Repair)),
-            None if !(least..=most).contains(&active) => Some((active.clamp(least, most), Reason::Configuration)),
-            None if least == most => None,
-            None => load.and_then(|load| self.follow(&load, sample, least, most)),
+            Some((shards, _)) => Some((shards.clamp(min_shards, max_shards), Reason::Repair)),
+            None if !(min_shards..=max_shards).contains(&active) => {
+                Some((active.clamp(min_shards, max_shards), Reason::Configuration))
+            }
+            None if min_shards == max_shards => None,
+            None => load.and_then(|load| self.follow(&load, sample, min_shards, max_shards)),
         };
         let is_disturbed = self.disturbing_slot(now_ms).is_some_and(|slot| !current.isolates(slot));
         let decision = match change {
-            Some((cores, reason)) => Decision {
-                active: cores,
-                slots: self.heat.map(cores, current.cores()),
+            Some((shards, reason)) => Decision {
+                active: shards,
+                slots: self.heat.map(shards, current.cores()),
                 reason: load.map_or_else(|| reason.text().to_owned(), |load| format!("{} ({load})", reason.text())),
             },
             None if load.is_some_and(|load| load.total.busy >= WARM || is_disturbed) => {
@@ -104,7 +110,7 @@ impl Balancer {
         Some(decision)
     }
 
-    /// The slots that are too large to move lightly, with their cores, as last told.
+    /// Returns the slots that are expensive to move, with their shards, as last set.
     pub fn large_slots(&self) -> &[(u16, usize)] {
         &self.heat.large
     }
@@ -113,22 +119,23 @@ impl Balancer {
         self.heat.large = large;
     }
 
-    /// The best map for so many active cores, by what is known of hot and large slots.
-    pub fn plan(&self, active: usize, cores: usize) -> SlotMap {
-        self.heat.map(active, cores)
+    /// Returns the best map for `active` shards, given the known hot and large slots.
+    pub fn plan(&self, active: usize, shards: usize) -> SlotMap {
+        self.heat.map(active, shards)
     }
 
-    /// The hot slot whose commands would delay any other client of its core.
+    /// Returns the hot slot whose commands would delay any other client of its shard.
     pub fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
         self.heat.disturbing_slot(now_ms)
     }
 
-    /// Whether the load has been the same for a while.
+    /// Returns whether the load has been stable for a while.
     pub fn is_settled(&self) -> bool {
         self.window.is_settled()
     }
 
-    /// The move of the last decision has ended. After a failure, a later decision repairs the map that it has left.
+    /// Reports that the move of the last decision has ended. After a failure, a later decision repairs the resulting
+    /// map.
     pub fn moved(&mut self, now_ms: u64, succeeded: bool) {
         self.window = Window::default();
         if succeeded {
@@ -142,29 +149,36 @@ impl Balancer {
         }
     }
 
-    /// The last decision cannot be carried out with this data set, and nothing has moved: there is nothing to repair.
+    /// Reports that the last decision cannot be carried out with this data set. No slot has moved, so no repair is
+    /// needed.
     pub fn refused(&mut self) {
         (self.fallback, self.released_ms) = (None, None);
     }
 
-    /// Another number of cores, once the load has called for it long enough.
-    fn follow(&mut self, load: &Load, sample: &Sample, least: usize, most: usize) -> Option<(usize, Reason)> {
+    /// Returns a new shard count once the load has justified it for long enough.
+    fn follow(
+        &mut self,
+        load: &Load,
+        sample: &Sample,
+        min_shards: usize,
+        max_shards: usize,
+    ) -> Option<(usize, Reason)> {
         let (active, now_ms) = (sample.active, sample.now_ms);
         if load.is_settled() && now_ms < self.look_ms {
             return None;
         }
         self.look_ms = now_ms + SETTLED_MS;
-        let (mut cores, mut reason) = self.count.choose(load, self.heat.hottest_share(sample), now_ms, most);
-        if cores < ISOLATING_CORES && most >= ISOLATING_CORES && self.heat.disturbing_slot(now_ms).is_some() {
-            (cores, reason) = (ISOLATING_CORES, Reason::HotSlot);
+        let (mut shards, mut reason) = self.count.choose(load, self.heat.hottest_share(sample), now_ms, max_shards);
+        if shards < ISOLATING_CORES && max_shards >= ISOLATING_CORES && self.heat.disturbing_slot(now_ms).is_some() {
+            (shards, reason) = (ISOLATING_CORES, Reason::HotSlot);
         }
-        cores = cores.clamp(least, most);
-        if cores >= active {
+        shards = shards.clamp(min_shards, max_shards);
+        if shards >= active {
             self.needed_ms = now_ms;
         }
-        let is_lull = cores < active && !matches!(reason, Reason::Overshoot | Reason::Loss);
-        if cores == active
-            || load.age_ms < PATIENCE * move_ms(sample.transfers, active, cores)
+        let is_lull = shards < active && !matches!(reason, Reason::Overshoot | Reason::Loss);
+        if shards == active
+            || load.age_ms < PATIENCE * move_ms(sample.transfers, active, shards)
             || (reason == Reason::Contention && now_ms < self.needed_ms + CONTENTION_MS)
             || (is_lull && now_ms < self.needed_ms + self.hold_ms)
         {
@@ -172,14 +186,14 @@ impl Balancer {
         }
         if is_lull {
             self.released_ms = Some(now_ms);
-        } else if cores > active
+        } else if shards > active
             && let Some(released_ms) = self.released_ms.take()
         {
             let lull_ms = now_ms - released_ms;
             self.hold_ms = if lull_ms < REGRET_MS { (2 * (self.hold_ms + lull_ms)).min(LONGEST_HOLD_MS) } else { 0 };
         }
         self.count.leave(load, reason, now_ms);
-        Some((cores, reason))
+        Some((shards, reason))
     }
 }
 
@@ -212,7 +226,8 @@ impl Reason {
     }
 }
 
-/// How long a change between two numbers of cores takes. Cores hand over in parallel, so the border that moves farthest decides.
+/// Estimates the duration of a change between two shard counts. Shards hand over in parallel, so the border that moves
+/// farthest determines it.
 fn move_ms(transfers: usize, from: usize, to: usize) -> u64 {
     (transfers * from.abs_diff(to) / from.max(to)) as u64 / TRANSFERS_PER_MS
 }

@@ -1,37 +1,40 @@
-//! Runs the policy on simulated machines, with seeded noise. `BALANCE_CASES=N` scores so many random loads on each size of machine, `BALANCE_SEEDS=N`
-//! repeats the other tests, `BALANCE_GRID=1` takes the whole grid of plain loads, and `--nocapture` shows the scores and every miss.
+//! Tests the balancer on simulated machines, with seeded noise.
+//!
+//! `BALANCE_CASES=N` scores N random loads on each machine size, and `BALANCE_SEEDS=N` repeats the other tests.
+//! `BALANCE_GRID=1` runs the whole grid of plain loads. `--nocapture` shows the scores and every miss.
 
 use std::collections::HashMap;
 
 use super::machine::{Machine, State, Workload, log_uniform, uniform};
 use super::*;
 use crate::slots::SLOTS;
-use crate::types::dice::Dice;
+use crate::types::rng::Dice;
 
 const ROUND_MS: u64 = 100;
-/// What the driver takes to spread the connections after a move.
+/// The time that the driver needs to redistribute connections after a move.
 const SPREAD_MS: u64 = 80;
 const TEN_MINUTES_MS: u64 = 600_000;
 const KEYS_PER_TRANSFER: usize = 80;
 const HOT_SLOT: u16 = 5000;
-/// Relative standard deviations: of the machine's speed from sample to sample, of its drift, and of each counter by itself.
+/// Relative standard deviations: of the machine's speed from sample to sample, of its drift, and of each counter by
+/// itself.
 const JITTER: f64 = 0.1;
 const DRIFT: f64 = 0.07;
 const COUNTING: f64 = 0.03;
-/// The part of the drift that is left after a round: it lasts about 10 s.
+/// The fraction of the drift that remains after a round. Drift lasts about 10 s.
 const DRIFT_KEPT: f64 = 0.99;
 
 struct Node {
     balancer: Balancer,
     machine: Machine,
     states: HashMap<Vec<u64>, State>,
-    dice: Dice,
+    rng: Dice,
     drift: f64,
     allowed: RangeInclusive<usize>,
     active: usize,
     map: SlotMap,
     keys: usize,
-    /// Sampled commands per round and core.
+    /// Sampled commands per round and shard.
     heat_samples: usize,
     moves_fail: bool,
     now_ms: u64,
@@ -39,16 +42,16 @@ struct Node {
 }
 
 impl Node {
-    fn new(cores: usize, seed: u64) -> Node {
+    fn new(shards: usize, seed: u64) -> Node {
         Node {
             balancer: Balancer::default(),
-            machine: Machine::measured(cores),
+            machine: Machine::measured(shards),
             states: HashMap::new(),
-            dice: Dice::new(seed),
+            rng: Dice::new(seed),
             drift: 0.0,
-            allowed: 1..=cores,
+            allowed: 1..=shards,
             active: 1,
-            map: SlotMap::even_over(1, cores),
+            map: SlotMap::even_over(1, shards),
             keys: 1_000_000,
             heat_samples: 0,
             moves_fail: false,
@@ -57,16 +60,16 @@ impl Node {
         }
     }
 
-    fn fixed(cores: usize, seed: u64) -> Node {
-        let map = SlotMap::even(cores);
-        Node { allowed: cores..=cores, active: cores, map, heat_samples: 16, ..Node::new(cores, seed) }
+    fn fixed(shards: usize, seed: u64) -> Node {
+        let map = SlotMap::even(shards);
+        Node { allowed: shards..=shards, active: shards, map, heat_samples: 16, ..Node::new(shards, seed) }
     }
 
     fn state(&mut self, load: Workload) -> State {
         let mut shares = vec![0.0; self.active];
-        for (slots, core) in self.map.runs() {
+        for (slots, shard) in self.map.runs() {
             let hot = if slots.contains(&HOT_SLOT) { load.hot } else { 0.0 };
-            shares[core] += hot + (1.0 - load.hot) * slots.len() as f64 / f64::from(SLOTS);
+            shares[shard] += hot + (1.0 - load.hot) * slots.len() as f64 / f64::from(SLOTS);
         }
         let serve = || self.machine.serve(load, &shares);
         *self.states.entry(load.key(&shares)).or_insert_with(serve)
@@ -87,23 +90,24 @@ impl Node {
         served / (self.now_ms - start_ms) as f64
     }
 
-    /// Roughly normal.
+    /// Returns roughly normally distributed noise.
     fn noise(&mut self, deviation: f64) -> f64 {
-        deviation * 2.0 * ((0..3).map(|_| uniform(&mut self.dice)).sum::<f64>() - 1.5)
+        deviation * 2.0 * ((0..3).map(|_| uniform(&mut self.rng)).sum::<f64>() - 1.5)
     }
 
-    /// All cores get the same noise, so that it does not average out over many.
+    /// Returns a noisy sample. All shards get the same noise, so that it does not average out.
     fn sample(&mut self, load: Workload) -> Sample {
         self.drift = DRIFT_KEPT * self.drift + self.noise(DRIFT * (1.0 - DRIFT_KEPT * DRIFT_KEPT).sqrt());
         let speed = (self.drift + self.noise(JITTER)).exp();
-        // To a slower machine an open load is a higher one. In steps of 8%, so that few states are simulated.
+        // On a slower machine an open-loop load is relatively higher. Round to steps of 8%, so that few states are
+        // simulated.
         let offered = (((load.offered / speed).ln() / 0.08).round() * 0.08).exp();
         let State { mut total, idle } = self.state(Workload { offered, ..load });
         for count in [&mut total.commands, &mut total.reads, &mut total.hops, &mut total.batches, &mut total.parks] {
             *count *= speed * (1.0 + self.noise(COUNTING));
         }
         total.executing *= 1.0 + self.noise(COUNTING);
-        // Counted at one instant.
+        // The queue length is sampled at one instant.
         total.queued =
             (total.queued + self.noise(total.queued.sqrt() / 2.0 + JITTER * total.queued)).clamp(0.0, total.clients);
         // The kernel counts in steps of a tenth of a round.
@@ -111,8 +115,8 @@ impl Node {
         let count = self.heat_samples * self.active;
         let micros = (total.executing * 1e3 * ROUND_MS as f64 / count as f64) as u32;
         let command = |_| {
-            let slot = if uniform(&mut self.dice) < load.hot { HOT_SLOT } else { self.dice.below(SLOTS.into()) as u16 };
-            let is_preempted = self.dice.below(5000) == 0;
+            let slot = if uniform(&mut self.rng) < load.hot { HOT_SLOT } else { self.rng.below(SLOTS.into()) as u16 };
+            let is_preempted = self.rng.below(5000) == 0;
             (slot, micros + if is_preempted { 10_000 } else { 0 })
         };
         let heat = (0..count).map(command).collect();
@@ -129,9 +133,9 @@ impl Node {
 
     fn carry_out(&mut self, Decision { active, slots, reason }: Decision) {
         assert!(self.allowed.contains(&active), "{reason}");
-        assert!((0..self.map.cores()).all(|core| slots.slots_of(core).is_empty() == (core >= active)), "{reason}");
+        assert!((0..self.map.cores()).all(|shard| slots.slots_of(shard).is_empty() == (shard >= active)), "{reason}");
         let reached = if self.moves_fail { self.map.towards(&slots, 100) } else { slots };
-        let shift = |core| u64::from(self.map.range_of(core).end.abs_diff(reached.range_of(core).end));
+        let shift = |shard| u64::from(self.map.range_of(shard).end.abs_diff(reached.range_of(shard).end));
         let farthest = (0..reached.cores()).map(shift).max().unwrap();
         let transfers = (self.keys / KEYS_PER_TRANSFER) as u64 * farthest / u64::from(SLOTS);
         self.now_ms += transfers / TRANSFERS_PER_MS + SPREAD_MS;
@@ -141,7 +145,7 @@ impl Node {
         self.balancer.moved(self.now_ms, !self.moves_fail);
     }
 
-    /// How far throughput and processor time per request fall short of the best.
+    /// Returns how far throughput and CPU time per request fall short of the best.
     fn shortfall(&mut self, load: Workload, best: &CoreLoad) -> [f64; 2] {
         let total = self.state(load).total;
         [1.0 - total.commands / best.commands, cost(&total) / cost(best) - 1.0]
@@ -152,15 +156,16 @@ fn cost(total: &CoreLoad) -> f64 {
     total.busy / total.commands
 }
 
-/// The load on a fixed number of cores with the best borders.
+/// Simulates the load on a fixed number of shards with the best borders.
 fn on_fixed(machine: Machine, load: Workload, active: usize) -> CoreLoad {
     let hottest = load.hot.max(1.0 / active as f64);
-    let share = |core| if core == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };
+    let share = |shard| if shard == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };
     machine.serve(load, &(0..active).map(share).collect::<Vec<_>>()).total
 }
 
-/// The least processor time per request among the numbers, at most an eighth apart, that are within 5% of the highest throughput.
-/// An open load is raised by as much for the choice, so that the best number drops none of it.
+/// Returns the count with the lowest CPU time per request among the counts within 5% of the highest throughput.
+/// Candidates are at most one eighth apart. An open-loop load is raised by 5% for the choice, so that the best count
+/// drops none of it.
 fn best(machine: Machine, load: Workload) -> (usize, CoreLoad) {
     let raised = Workload { offered: load.offered / 0.95, ..load };
     let numbers = (1..=machine.processors).filter(|active| active % (active.next_power_of_two() / 16).max(1) == 0);
@@ -171,40 +176,41 @@ fn best(machine: Machine, load: Workload) -> (usize, CoreLoad) {
     (active, on_fixed(machine, load, active))
 }
 
-fn random_case(cores: usize, seed: u64) -> (Node, Workload) {
-    let dice = &mut Dice::new(seed * 100 + cores as u64);
-    let machine = Machine::random(cores, dice);
-    let pipeline = if dice.below(3) == 0 { 1 } else { log_uniform(dice, 2.0, 101.0) as usize };
-    let mut load = Workload::closed(log_uniform(dice, 1.0, 2001.0) as usize, pipeline);
-    load.command = if dice.below(5) == 0 { log_uniform(dice, 1.0, 30.0) } else { log_uniform(dice, 0.2, 1.0) };
-    match dice.below(8) {
+fn random_case(shards: usize, seed: u64) -> (Node, Workload) {
+    let rng = &mut Dice::new(seed * 100 + shards as u64);
+    let machine = Machine::random(shards, rng);
+    let pipeline = if rng.below(3) == 0 { 1 } else { log_uniform(rng, 2.0, 101.0) as usize };
+    let mut load = Workload::closed(log_uniform(rng, 1.0, 2001.0) as usize, pipeline);
+    load.command = if rng.below(5) == 0 { log_uniform(rng, 1.0, 30.0) } else { log_uniform(rng, 0.2, 1.0) };
+    match rng.below(8) {
         0 => load.local_client = true,
-        1 => load.neighbours = 1 + dice.below(cores / 2),
-        2 => load.hot = log_uniform(dice, 0.1, 0.9),
+        1 => load.neighbours = 1 + rng.below(shards / 2),
+        2 => load.hot = log_uniform(rng, 0.1, 0.9),
         3 => {
-            let capacity = cores as f64 * 1e6 / (load.command + machine.read_write / pipeline as f64);
-            load.offered = capacity * log_uniform(dice, 0.05, 1.0);
-            load.connections = log_uniform(dice, 200.0, 2001.0) as usize;
+            let capacity = shards as f64 * 1e6 / (load.command + machine.read_write / pipeline as f64);
+            load.offered = capacity * log_uniform(rng, 0.05, 1.0);
+            load.connections = log_uniform(rng, 200.0, 2001.0) as usize;
         }
-        4 | 5 => load.network = log_uniform(dice, 20.0, 1000.0),
+        4 | 5 => load.network = log_uniform(rng, 20.0, 1000.0),
         _ => {}
     }
     let heat_samples = if load.hot > 0.0 { 128 } else { 0 };
-    (Node { machine, heat_samples, ..Node::new(cores, dice.roll()) }, load)
+    (Node { machine, heat_samples, ..Node::new(shards, rng.roll()) }, load)
 }
 
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("BALANCE_SEEDS").map_or(1, |count| count.parse().unwrap())
 }
 
-/// The policy was tuned on cases below 3000. The goal is that all hit and none changes; the limits are what it reaches.
+/// The policy was tuned on seeds below 3000. Ideally every case hits and none changes later. The asserted limits are
+/// the levels that the policy reaches.
 #[test]
 fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
-    for (cores, cases) in [(2, 10), (4, 10), (16, 10), (64, 2)] {
+    for (shards, cases) in [(2, 10), (4, 10), (16, 10), (64, 2)] {
         let cases = std::env::var("BALANCE_CASES").map_or(cases, |count| count.parse().unwrap());
         let (mut hits, mut near, mut unchanged, mut most_changes) = ([0, 0], 0, 0, 0);
         for seed in 5000..5000 + cases {
-            let (mut node, load) = random_case(cores, seed);
+            let (mut node, load) = random_case(shards, seed);
             let (number, best) = best(node.machine, load);
             for (hits, until_ms) in hits.iter_mut().zip([2_000, 30_000]) {
                 node.run(load, until_ms - node.now_ms);
@@ -213,7 +219,7 @@ fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
                 match rate.max(cost) {
                     ..=0.1 => *hits += 1,
                     _ => println!(
-                        "miss at {until_ms} ms: {} for {number} of {cores}, by {rate:.2} {cost:.2}, {load:?}",
+                        "miss at {until_ms} ms: {} for {number} of {shards}, by {rate:.2} {cost:.2}, {load:?}",
                         node.active
                     ),
                 }
@@ -224,9 +230,9 @@ fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
             most_changes = most_changes.max(node.changes);
         }
         let [early, late, near, unchanged] = [hits[0], hits[1], near, unchanged].map(|count| 100 * count / cases);
-        println!("{cores} cores: {early}% hit after 2 s, {near}% are within 20%, {late}% hit after 30 s");
+        println!("{shards} shards: {early}% hit after 2 s, {near}% are within 20%, {late}% hit after 30 s");
         println!(
-            "{cores} cores: {unchanged}% do not change in the next 10 minutes, none more than {most_changes} times"
+            "{shards} shards: {unchanged}% do not change in the next 10 minutes, none more than {most_changes} times"
         );
         assert!(early.min(late) >= 95 && unchanged >= 95 && most_changes <= 10);
     }
@@ -235,18 +241,18 @@ fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
 #[test]
 fn plain_loads_are_near_the_best_fixed_number_after_two_seconds() {
     let shapes = [1, 4, 16, 50, 200, 2000].map(|connections| [1, 4, 16, 100].map(|pipeline| (connections, pipeline)));
-    let grid = [16, 64].into_iter().flat_map(|cores| shapes.as_flattened().iter().map(move |shape| (cores, *shape)));
+    let grid = [16, 64].into_iter().flat_map(|shards| shapes.as_flattened().iter().map(move |shape| (shards, *shape)));
     // Difficult to hit, and quick to simulate.
     let usual = [(16, (4, 100)), (16, (16, 1)), (64, (50, 1))];
     let (is_whole, mut runs, mut misses) = (std::env::var("BALANCE_GRID").is_ok(), 0, 0);
-    for (cores, (connections, pipeline)) in grid.filter(|point| is_whole || usual.contains(point)) {
+    for (shards, (connections, pipeline)) in grid.filter(|point| is_whole || usual.contains(point)) {
         let (load, mut states) = (Workload::closed(connections, pipeline), HashMap::new());
-        let (number, best) = best(Machine::measured(cores), load);
+        let (number, best) = best(Machine::measured(shards), load);
         for seed in seeds() {
-            let mut node = Node { states, ..Node::new(cores, 5000 + seed) };
+            let mut node = Node { states, ..Node::new(shards, 5000 + seed) };
             node.run(load, 2_000);
             if node.shortfall(load, &best).iter().any(|shortfall| *shortfall > 0.1) {
-                println!("miss: {} for {number} of {cores}, {connections} x {pipeline}", node.active);
+                println!("miss: {} for {number} of {shards}, {connections} x {pipeline}", node.active);
                 misses += 1;
             }
             (runs, states) = (runs + 1, node.states);
@@ -314,11 +320,11 @@ fn processors_are_left_to_neighbours_that_stay() {
 
 #[test]
 fn a_hot_slot_gets_its_own_core_and_even_heat_moves_nothing() {
-    for (seed, cores) in seeds().flat_map(|seed| [2, 3, 8, 64].map(|cores| (seed, cores))) {
-        let (mut node, load) = (Node::fixed(cores, seed), Workload::closed(2000, 16));
-        node.run(load, 200_000 / cores as u64);
+    for (seed, shards) in seeds().flat_map(|seed| [2, 3, 8, 64].map(|shards| (seed, shards))) {
+        let (mut node, load) = (Node::fixed(shards, seed), Workload::closed(2000, 16));
+        node.run(load, 200_000 / shards as u64);
         assert_eq!(node.changes, 0);
-        for duration_ms in [2_000, 200_000 / cores as u64] {
+        for duration_ms in [2_000, 200_000 / shards as u64] {
             node.run(Workload { hot: 0.6, ..load }, duration_ms);
             assert!(node.map.isolates(HOT_SLOT));
         }
@@ -340,7 +346,7 @@ fn a_large_slot_stays_on_its_core_and_the_others_make_way() {
 
 #[test]
 fn hot_slots_avoid_the_cores_of_large_ones_and_large_ones_part_only_if_they_overload_their_core() {
-    let cores_of = |hot: &[u16], large: &[(u16, usize)]| {
+    let shards_of = |hot: &[u16], large: &[(u16, usize)]| {
         let mut balancer = Balancer::default();
         let heat = hot.iter().map(|slot| (*slot, 400)).cycle().take(200).collect();
         let sample = Sample { elapsed_ms: 1000, active: 2, heat, ..Sample::default() };
@@ -349,17 +355,17 @@ fn hot_slots_avoid_the_cores_of_large_ones_and_large_ones_part_only_if_they_over
         let map = balancer.plan(2, 2);
         [1, 2, 3].map(|slot| map.core_of(slot))
     };
-    assert_eq!(cores_of(&[1], &[(2, 1)]), [0, 1, 1]);
-    assert_eq!(cores_of(&[1], &[(1, 0), (2, 0)]), [0, 0, 1]);
-    assert_eq!(cores_of(&[1, 1, 2], &[(1, 0), (2, 0), (3, 0)]), [0, 1, 0]);
+    assert_eq!(shards_of(&[1], &[(2, 1)]), [0, 1, 1]);
+    assert_eq!(shards_of(&[1], &[(1, 0), (2, 0)]), [0, 0, 1]);
+    assert_eq!(shards_of(&[1, 1, 2], &[(1, 0), (2, 0), (3, 0)]), [0, 1, 0]);
 }
 
 #[test]
 fn two_slots_that_are_about_as_hot_do_not_take_turns() {
-    let (mut node, mut dice) = (Node::fixed(2, 0), Dice::new(1));
+    let (mut node, mut rng) = (Node::fixed(2, 0), Dice::new(1));
     while node.now_ms < TEN_MINUTES_MS {
         node.now_ms += ROUND_MS;
-        let heat = (0..10).map(|_| (HOT_SLOT + 1000 * dice.below(2) as u16, 10_000)).collect();
+        let heat = (0..10).map(|_| (HOT_SLOT + 1000 * rng.below(2) as u16, 10_000)).collect();
         let sample =
             Sample { now_ms: node.now_ms, elapsed_ms: ROUND_MS, active: 2, heat, ..beside_hot_slot(10, 10_000, 0) };
         if let Some(decision) = node.balancer.decide(&sample, &node.map, 2..=2) {
@@ -370,22 +376,23 @@ fn two_slots_that_are_about_as_hot_do_not_take_turns() {
     assert!(node.changes <= 2, "{}", node.changes);
 }
 
-/// Counters are reset, clients come and go within a sample, and clocks disagree. The policy runs on a thread that serves.
+/// Counters get reset, clients come and go within a sample, and clocks disagree. The balancer must cope, because it
+/// runs on a thread that also serves clients.
 #[test]
 fn figures_that_make_no_sense_lead_to_valid_decisions() {
     for seed in 0..100 * seeds().end {
-        let (mut node, dice) = (Node::new([2, 3, 16][seed as usize % 3], seed), &mut Dice::new(seed));
-        let mut figure = |most: f64| if dice.below(4) == 0 { 0.0 } else { log_uniform(dice, most / 1e4, most) };
-        let [busy, waited, executing, processors] = [(); 4].map(|()| figure(100.0));
-        let [commands, reads, hops, batches, coordinated, parks] = [(); 6].map(|()| figure(1e8));
-        let [clients, queued] = [(); 2].map(|()| figure(1e4));
+        let (mut node, rng) = (Node::new([2, 3, 16][seed as usize % 3], seed), &mut Dice::new(seed));
+        let mut metric = |most: f64| if rng.below(4) == 0 { 0.0 } else { log_uniform(rng, most / 1e4, most) };
+        let [busy, waited, executing, processors] = [(); 4].map(|()| metric(100.0));
+        let [commands, reads, hops, batches, coordinated, parks] = [(); 6].map(|()| metric(1e8));
+        let [clients, queued] = [(); 2].map(|()| metric(1e4));
         let total =
             CoreLoad { busy, waited, commands, executing, reads, hops, batches, coordinated, parks, clients, queued };
-        let large = (0..dice.below(4)).map(|slot| (slot as u16, dice.below(node.map.cores())));
+        let large = (0..rng.below(4)).map(|slot| (slot as u16, rng.below(node.map.cores())));
         node.balancer.set_large_slots(large.collect());
         while node.now_ms < 3_000 {
             node.now_ms += ROUND_MS;
-            let heat = (0..dice.below(200)).map(|_| ([0, 1, SLOTS - 1][dice.below(3)], 40 << dice.below(15))).collect();
+            let heat = (0..rng.below(200)).map(|_| ([0, 1, SLOTS - 1][rng.below(3)], 40 << rng.below(15))).collect();
             let Node { now_ms, active, .. } = node;
             let processors = Some(processors).filter(|_| seed % 5 > 0);
             let sample = Sample { now_ms, elapsed_ms: ROUND_MS, active, total, processors, heat, transfers: 0 };
@@ -441,7 +448,7 @@ fn failed_moves_back_off_and_the_node_recovers() {
     assert_eq!(node.active, 2);
 }
 
-/// Runs a node of three cores on made-up samples. Returns the last map and all decisions.
+/// Runs a three-shard node on synthetic samples. Returns the final map and all decisions.
 fn script(seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap, Vec<Decision>) {
     let (mut node, mut decisions) = (Node::new(3, 0), Vec::new());
     while node.now_ms < seconds * 1000 {
@@ -457,7 +464,8 @@ fn script(seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap, Vec<
     (node.map, decisions)
 }
 
-/// So many commands of this duration on one slot in a round, beside quick ones on other slots.
+/// Returns a sample with `count` commands of `micros` each on the hot slot, plus quick commands on `others` other
+/// slots.
 fn beside_hot_slot(count: usize, micros: u32, others: u16) -> Sample {
     let heat: Vec<_> =
         std::iter::repeat_n((HOT_SLOT, micros), count).chain((0..others).map(|slot| (slot, 40))).collect();
@@ -498,7 +506,7 @@ fn a_hot_slot_that_comes_and_goes_is_not_followed_each_time() {
     assert_eq!(decisions.len(), 3);
 }
 
-/// As with commands that lock all cores, of which the model knows nothing.
+/// Simulates commands that lock all shards, which the model does not cover.
 #[test]
 fn growth_that_serves_less_is_taken_back_and_seldom_repeated() {
     let (map, decisions) = script(600, |_, active| {
@@ -510,13 +518,14 @@ fn growth_that_serves_less_is_taken_back_and_seldom_repeated() {
     assert!((2..=8).contains(&decisions.len()));
 }
 
-/// Fifty clients that keep the cores busy with so many commands of this duration a second.
+/// Returns a sample in which fifty clients saturate the shards with `commands` commands per second, each taking
+/// `seconds`.
 fn saturated(commands: f64, seconds: f64, active: usize) -> Sample {
     let work = CoreLoad { commands, reads: commands / 16.0, executing: commands * seconds, ..CoreLoad::default() };
     Sample { total: CoreLoad { busy: active as f64, queued: 45.0, clients: 50.0, ..work }, ..Sample::default() }
 }
 
-/// As with scripts that use undeclared keys. Commands take so much longer that it looks like another load.
+/// Simulates scripts that use undeclared keys. Commands slow down so much that the load looks like a different one.
 #[test]
 fn a_collapse_after_growth_bars_it() {
     for busy in [0.4, 1.03, 2.0] {
@@ -530,7 +539,7 @@ fn a_collapse_after_growth_bars_it() {
     }
 }
 
-/// MGET of eight keys, beside a command on one key that takes as long.
+/// Compares an MGET of eight keys with an equally slow single-key command.
 #[test]
 fn quick_commands_that_need_coordination_stay_on_one_core() {
     for (coordinated, stays) in [(290e3, true), (0.0, false)] {
