@@ -1,17 +1,17 @@
-//! Client-side caching on one core: reads of its keys are remembered, changes to its keys are told, and its clients hear what all cores
-//! tell them.
+//! Client-side caching (CLIENT TRACKING) on one shard: records reads of its keys, sends invalidations when they change,
+//! and delivers invalidations from all shards to its clients.
 //!
-//! Guarantees
-//! - an invalidation comes after the reply to the read that it outdates, so a client never keeps an old value
-//! - it comes before every reply and message that follows from the write, on whichever shard: the job of a blocked
-//!   client, a published message, a keyspace event, the reply to a later command. Only a reply that is outstanding
-//!   from before the read, or is half written, can still precede it
-//! - as in Redis, a client's own change follows the reply to its command, and `BCAST` reports the keys of a tick at
-//!   the end of that tick
-//! - a flush is told once, after every core has done its part of it
-//! - a client that does not read takes no more memory than [`OUTPUT_PAUSE_BYTES`] by what others change
+//! Invariants
+//! - An invalidation arrives after the reply to the read that it outdates, so a client never keeps a stale value.
+//! - It arrives before every reply and message caused by the write, on any shard: a blocked client's reply, a published
+//!   message, a keyspace event, the reply to a later command. Only a reply that was outstanding before the read, or is
+//!   half written, can precede it.
+//! - As in Redis, the invalidation for a client's own write follows that command's reply, and `BCAST` reports the keys
+//!   of a tick at the end of that tick.
+//! - A flush is reported once, after every shard has completed its part.
+//! - Other clients' writes add at most [`OUTPUT_PAUSE_BYTES`] to the output of a client that does not read.
 //!
-//! A command of a client without tracking pays nothing beyond the branch of the gates.
+//! Without tracking, a command pays only for the branch on the gates.
 
 mod borrowed;
 
@@ -35,19 +35,19 @@ use crate::tracking::{
 };
 use crate::types::dice::Dice;
 
-/// The channel that messages for a client of RESP2 seem to come from.
+/// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &str = "__redis__:invalidate";
 
-/// One FLUSHALL or FLUSHDB of the process: the core that carries it out, and its number there.
+/// Identifies a FLUSHALL or FLUSHDB: the coordinating shard and its sequence number there.
 pub type FlushId = (usize, u64);
 
-/// Client-side caching, as far as one core has to do with it.
+/// Per-shard client-side caching state.
 pub struct Caching {
-    /// Who has read which of this core's keys.
+    /// The readers of each of this shard's keys.
     pub table: Table,
-    /// Who listens to which prefix; the same on every core.
+    /// The `BCAST` subscribers of each prefix. Identical on every shard.
     pub prefixes: Prefixes,
-    /// Clients of this core that track.
+    /// Number of this shard's clients that have tracking on.
     pub clients: usize,
     texts: Texts,
     routes: RouteCache,
@@ -58,13 +58,13 @@ pub struct Caching {
     has_outgoing: bool,
     /// Invalidations for clients of this shard that were running a command, or are gone.
     deferred: Messages,
-    /// How many of those are not for the client that is running a command now.
+    /// Number of `deferred` entries known not to be for the client whose command is running.
     passed_over: usize,
-    /// Flushes begun here.
+    /// Number of flushes started on this shard.
     flushes_begun: u64,
-    /// Flushes that not all cores have done, and how many have.
+    /// Incomplete flushes, each with the number of shards that have finished it.
     flushes: Vec<(FlushId, usize)>,
-    /// Chooses what a full table forgets.
+    /// Picks the keys to evict from a full tracking table.
     dice: Dice,
 }
 
@@ -91,7 +91,7 @@ impl Caching {
         self.outgoing.resize_with(shards, Messages::default);
     }
 
-    /// Whether changes to this core's keys matter to anybody.
+    /// Returns whether any client tracks changes to this shard's keys.
     pub fn watches_keys(&self) -> bool {
         !self.table.is_empty() || !self.prefixes.is_empty()
     }
@@ -101,26 +101,26 @@ impl Caching {
         self.has_outgoing = true;
     }
 
-    /// Whether a flush that this shard has done still waits for the notices of other shards.
+    /// Returns whether a flush that this shard has completed still awaits notices from other shards.
     pub fn awaits_flush(&self, flush: FlushId) -> bool {
         self.flushes.iter().any(|(known, _)| *known == flush)
     }
 }
 
-/// Whether a change has an author that a client may not want to hear of.
+/// The cause of a change, which determines whether NOLOOP applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Command,
-    /// Met by a command, whose client need not be told, or on its own.
+    /// Lazy expiry during a command, whose client need not be notified, or active expiry.
     Expiry,
     Eviction,
 }
 
-// On the core that owns the keys
+// On the shard that owns the keys
 
 impl Shard {
-    /// Remembers that a client has read the keys of a command. Of keys of other cores, which visit this one, their owners are told: they
-    /// hear of it before their keys come home, so no change of them comes in between.
+    /// Records that a client has read a command's keys. Owners of borrowed keys are notified before the keys are
+    /// returned, so no change can come in between.
     #[cold]
     pub(in crate::shard) fn remember_reads(&mut self, io: &mut ShardIo, call: &Call, args: &Args<'_>, reader: Reader) {
         let command = self.commands.get(call.id);
@@ -140,7 +140,7 @@ impl Shard {
             }
         });
         if found.is_err() {
-            return; // the handler has refused arguments that name no keys
+            return; // the handler has already rejected these arguments
         }
         for (owner, keys) in others.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
             self.remember_borrowed_reads(call.database, &keys, reader);
@@ -164,7 +164,7 @@ impl Shard {
         self.set_gates();
     }
 
-    /// The table has grown: changes are noted from now on, and it keeps its limit.
+    /// Turns on change recording and enforces the size limit after the tracking table has grown.
     fn keep_table(&mut self) {
         if !self.data.keyspace.changes.is_recording() {
             self.set_gates();
@@ -188,7 +188,7 @@ impl Shard {
     ) {
         let author = author.map(|(core, socket)| Tracker { core, socket });
         if !self.caching.prefixes.is_empty() {
-            // As in Redis, expiry has no author here, and one below.
+            // As in Redis, an expiry has no author for BCAST, but has one for the readers below.
             let author = if cause == Cause::Command { author } else { None };
             self.caching.prefixes.note(key, author, cause == Cause::Eviction);
         }
@@ -219,13 +219,13 @@ impl Shard {
         }
     }
 
-    /// Forgets keys by lot until the table is within its limit, up to `most`; their readers are told as if they had changed.
+    /// Evicts up to `most` random keys until the table is within its limit. Their readers receive invalidations.
     fn bound_table(&mut self, most: usize) {
         let limit = self.config.tracking_table_max_keys;
         if limit == 0 {
             return;
         }
-        // A core that takes over the slots of others has their keys before the number of active ones falls.
+        // A shard that takes over slots receives their keys before the active shard count drops.
         let shares = if self.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.shared.active_shards() };
         let limit = (limit / shares as u64).max(1) as usize;
         for _ in 0..most {
@@ -242,7 +242,8 @@ impl Shard {
         }
     }
 
-    /// Ten times a second: a lowered limit is met by and by, and a table that has run empty no longer asks for notes of changes.
+    /// Shrinks the table gradually after its limit was lowered, and stops change recording once it is empty. Runs ten
+    /// times per second.
     pub(in crate::shard) fn tend_tracking(&mut self) {
         if self.caching.table.is_empty() {
             if self.data.keyspace.changes.is_recording() {
@@ -253,24 +254,24 @@ impl Shard {
         self.bound_table(FORGOTTEN_IN_BACKGROUND);
     }
 
-    /// Names a flush that this core is about to have carried out.
+    /// Allocates the id of a flush that this shard is about to coordinate.
     pub(in crate::shard) fn begin_flush(&mut self) -> FlushId {
         self.caching.flushes_begun += 1;
         (self.id, self.caching.flushes_begun)
     }
 
-    /// This core has done its part of a flush: nothing that was read of it holds any more. Its answers of before have left, so the message
-    /// is behind them on its way to each core.
+    /// Clears the tracking table and announces that this shard has completed its part of a flush. Earlier replies have
+    /// already been posted, so the notice reaches each shard after them.
     pub(in crate::shard) fn tell_flush(&mut self, io: &mut ShardIo, flush: FlushId) {
         self.caching.table.clear();
         self.notify_all(io, || Notice::Flushed(flush));
     }
 }
 
-// On the core that holds the connections
+// On the shard that owns the connections
 
 impl Shard {
-    /// One more core has done its part of a flush. When all have, every client that tracks is told.
+    /// Counts one more shard as having completed a flush. After the last one, notifies every tracking client.
     pub(in crate::shard) fn on_flush(&mut self, flush: FlushId) {
         let flushes = &mut self.caching.flushes;
         let at = flushes.iter().position(|(known, _)| *known == flush).unwrap_or_else(|| {
@@ -294,17 +295,17 @@ impl Shard {
         }
     }
 
-    /// A client of this core that tracks has run a command: what it changed itself is told behind the answer, and an exception made by
-    /// CLIENT CACHING is over.
+    /// Finishes a tracking client's command: sends invalidations for its own writes after the reply, and clears CLIENT
+    /// CACHING.
     #[cold]
     pub(in crate::shard) fn after_command(&mut self, client: &mut Client, id: CommandId) {
         if client.paused_by.has(PauseReason::WORKING) {
-            return; // it has only begun
+            return; // the command is still running
         }
         client.output.replies.skip_sequence();
         self.end_caching(client, Some(id));
         if client.output.muted {
-            return; // its output is about to be cut off, and the message with it
+            return; // the output is about to be truncated, which would drop the message
         }
         let mine = self.caching.deferred.take_of(client.socket, self.caching.passed_over);
         self.caching.passed_over = self.caching.deferred.len();
@@ -313,7 +314,7 @@ impl Shard {
         }
     }
 
-    /// The same behind a command that could not answer at once: what was held back meanwhile follows its reply.
+    /// Finishes a command whose reply was delayed: appends the pushes held meanwhile, and clears CLIENT CACHING.
     #[cold]
     pub(super) fn after_work(&mut self, client: &mut Client, reason: PauseReason) {
         if let Some(held) = client.output.held.take() {
@@ -321,12 +322,12 @@ impl Shard {
             client.output.ready.append(&held);
         }
         client.output.replies.skip_sequence();
-        // The last command of a block is not the last of the client: that is EXEC.
+        // After a MULTI block, the client's last command is EXEC, not the last queued command.
         let id = if reason.has(PauseReason::TRANSACTION) { None } else { client.traffic.last_command };
         self.end_caching(client, id);
     }
 
-    /// CLIENT CACHING holds for the next command or block, not counting CLIENT itself.
+    /// Clears CLIENT CACHING, which applies to the next command or MULTI block, not counting CLIENT itself.
     pub(in crate::shard) fn end_caching(&mut self, client: &mut Client, id: Option<CommandId>) {
         let Some(settings) = &mut client.tracking else { return };
         if settings.caching
@@ -338,13 +339,14 @@ impl Shard {
         }
     }
 
-    /// Delivers what waits for the end of the tick to the clients of this shard.
+    /// Posts and delivers the invalidations that are pending at the end of the tick.
     pub(super) fn tell_changes(&mut self, io: &mut ShardIo) {
         self.post_invalidations(io);
         self.receive_invalidations(io);
     }
 
-    /// Puts the invalidations for other shards into their inboxes. Due before any message or reply leaves this shard.
+    /// Puts the invalidations for other shards into their inboxes. Must run before any message or reply leaves this
+    /// shard.
     #[inline]
     pub(in crate::shard) fn post_invalidations(&mut self, io: &mut ShardIo) {
         if self.caching.has_outgoing | !self.caching.prefixes.is_quiet() {
@@ -366,8 +368,8 @@ impl Shard {
         }
     }
 
-    /// Delivers the invalidations that wait for clients of this shard. Due before each request and each message is
-    /// handled, since that may be a consequence of the write.
+    /// Delivers pending invalidations to this shard's clients. Must run before each request and each message is
+    /// handled, since either may be a consequence of the write.
     #[inline]
     pub(in crate::shard) fn receive_invalidations(&mut self, io: &mut ShardIo) {
         if self.shared.of(self.id).inbox.is_filled() | !self.caching.deferred.is_empty() {
@@ -407,7 +409,7 @@ impl Shard {
         delivered.unwrap_or(false)
     }
 
-    /// Tells a client, if it is the target of a redirection or still tracks in the way that the message is for.
+    /// Delivers an invalidation if the client is a redirection target or still tracks in the matching mode.
     fn tell_for(&mut self, client: &mut Client, reason: Reason, place: Place, value: Value<'_>) {
         if matches!(reason, Reason::Redirected(_)) {
             self.push_change(client, place, value);
@@ -416,7 +418,7 @@ impl Shard {
         }
     }
 
-    /// Tells a client that tracks, or the one it redirects to.
+    /// Sends an invalidation to a tracking client, or to its redirection target.
     fn tell_changed(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
         let Some(settings) = &client.tracking else { return };
         let Some(Redirect { target, .. }) = settings.redirect else {
@@ -425,7 +427,7 @@ impl Shard {
             }
             return;
         };
-        // As in Redis, it is the client that tracks whose protocol a null is written in.
+        // As in Redis, a null is encoded in the tracking client's protocol, not the target's.
         let value = match value {
             Value::Anything => Value::Text(null(client.session.proto)),
             Value::Text(_) | Value::Evicted(_) => value,
@@ -448,14 +450,15 @@ impl Shard {
         }
     }
 
-    /// Tells a client that has taken its output what it was not told meanwhile. Its commands have waited as well.
+    /// Invalidates everything for a client that missed invalidations while its output was full. Its commands were
+    /// paused too.
     #[cold]
     pub(super) fn tell_missed(&mut self, client: &mut Client) {
         client.output.missed_changes = false;
         self.push_change(client, Place::Last, Value::Anything);
     }
 
-    /// Writes what has changed to a client, in the form that it understands, if there is one.
+    /// Writes an invalidation in the form that the client understands, if there is one.
     fn push_change(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
         if client.output.missed_changes {
             return;
@@ -487,13 +490,13 @@ impl Shard {
                 out.raw(value);
             });
         }
-        // With evicted keys in it, the output grows for those, whichever message is the last to come.
+        // Once the output holds evicted keys, any growth is attributed to them, whichever message triggers it.
         if ahead.is_some() || !client.output.uncounted.is_empty() {
             client.output.uncounted.add_since(before);
         }
     }
 
-    /// A message was lost, as the client that should have got it is gone.
+    /// Reports a broken redirection: a message was lost because its target has disconnected.
     fn lose_redirect(&mut self, client: &mut Client) {
         let Some(redirect) = client.tracking.as_mut().and_then(|settings| settings.redirect.as_mut()) else { return };
         redirect.target = None;
@@ -516,7 +519,7 @@ impl Shard {
         let proto = client.session.proto;
         let write = |out: &mut Out| write(&mut Writer::new(out, proto));
         let half_answered = client.block.running.as_mut().filter(|_| client.session.modes.in_block);
-        // The reply of a task or transaction has no place in the queue, and counts as the next one.
+        // The reply of a task or transaction has no entry in the reply queue, and counts as the next reply.
         let follows_work = client.paused_by.has(PauseReason::WORKING)
             && (place == Place::Last || place == Place::After(client.output.replies.next_sequence()));
         match (half_answered, place) {

@@ -1,4 +1,4 @@
-//! Connections: how they are accepted or refused (`maxclients`, protected mode), where their bytes go, and how they end.
+//! Client connections: accepting or refusing them (`maxclients`, protected mode), receiving, sending and closing.
 
 use std::net::IpAddr;
 use std::os::fd::{OwnedFd, RawFd};
@@ -54,20 +54,20 @@ impl Shard {
         }
     }
 
-    // How they come
+    // Accepting
 
     fn on_accepted(&mut self, io: &mut ShardIo, listener: u32, fd: OwnedFd) {
         let ends = net::ends(&fd);
         let is_plain = !listeners::uses_tls(listener, &self.config);
         if self.shared.client_count() >= self.config.maxclients as usize {
             self.metrics.stats.counters.connections_rejected += 1;
-            // As in Redis, no handshake is spent on telling the reason.
+            // As in Redis, no TLS handshake is performed just to report the error.
             if is_plain {
                 net::refuse(fd, REFUSED_FULL);
             }
             return;
         }
-        // A TLS client is told after its handshake.
+        // A TLS client gets the error after its handshake.
         if is_plain && self.is_protected_from(&ends) {
             self.metrics.stats.counters.connections_rejected += 1;
             return net::refuse(fd, REFUSED_PROTECTED);
@@ -77,7 +77,7 @@ impl Shard {
 
     /// Gives an accepted connection to a shard.
     pub(super) fn assign_to_shard(&mut self, io: &mut ShardIo, arrival: Arrival) {
-        // A client of a core's own port has chosen its core; any other goes where the fewest are.
+        // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
         let target = if arrival.listener == LISTENER_CORE { self.id } else { self.emptiest() };
         self.shared.add_client(target);
         if target == self.id {
@@ -87,7 +87,7 @@ impl Shard {
         }
     }
 
-    /// Whether protected mode refuses a connection.
+    /// Returns whether protected mode refuses a connection.
     pub(super) fn is_protected_from(&self, ends: &Ends) -> bool {
         let open = |ip: IpAddr| !ip.to_canonical().is_loopback();
         self.config.protected_mode
@@ -95,14 +95,14 @@ impl Shard {
             && ends.peer.is_some_and(|peer| open(peer.ip()))
     }
 
-    /// The active shard with the fewest clients; this one if it is among them.
+    /// Returns the active shard with the fewest clients, preferring this one in a tie.
     fn emptiest(&self) -> usize {
         let count = |shard: usize| self.shared.of(shard).clients.load(Ordering::Relaxed);
         let (active, avoided) = (self.shared.active_shards(), self.shared.avoided.load(Ordering::Relaxed));
         (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != self.id)).unwrap_or(self.id)
     }
 
-    /// Begins to serve a connection that was counted here already.
+    /// Starts serving a connection that is already included in this shard's client count.
     pub fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
         let Arrival { fd, ends, listener } = arrival;
         self.metrics.stats.counters.connections_received += 1;
@@ -119,7 +119,7 @@ impl Shard {
         }
     }
 
-    // Bytes in
+    // Receiving
 
     fn on_received(&mut self, io: &mut ShardIo, socket: SocketId, data: &[u8]) {
         self.metrics.stats.counters.net_input_bytes += data.len() as u64;
@@ -137,7 +137,7 @@ impl Shard {
         });
     }
 
-    /// Lets `f` work on a client's input, then decides how it goes on.
+    /// Runs `f` on a connection, then applies input flow control and closes the connection if necessary.
     #[inline]
     pub(in crate::shard) fn serve(
         &mut self,
@@ -157,7 +157,7 @@ impl Shard {
         }
     }
 
-    /// A part of a large value came straight into its place.
+    /// Handles part of a large value that was received directly into its final buffer.
     fn on_received_into(&mut self, io: &mut ShardIo, socket: SocketId, buffer: Vec<u8>) {
         let now_ms = self.now_ms;
         self.serve(io, socket, |shard, io, connection| {
@@ -178,27 +178,28 @@ impl Shard {
         self.serve(io, socket, |_, _, _| ());
     }
 
-    /// The client sends no more. What it has sent is still executed and answered, as it may go on to read.
+    /// Handles end of input. Commands already received are still executed and answered, as the client may keep reading.
     fn on_ended(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |_, _, connection| connection.input.ended = true);
     }
 
-    /// Decides what the socket of a client is to receive next: nothing while it cannot go on, the rest of a large value
-    /// straight into its place, or whatever comes.
+    /// Decides what a client's socket receives next: nothing while the client is stalled, the rest of a large value
+    /// directly into its buffer, or ordinary input.
     fn regulate(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Fate {
         let Connection { input, client } = connection;
         if client.paused_by.has(PauseReason::ENDING) {
             input.bytes.free();
         }
         let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
-        // The backlog of a paused client does not count: one tick can receive more than the limit. `STALLED_INPUT_BYTES` bounds it.
+        // The backlog of a paused client does not count: one tick can receive more than the limit.
+        // `STALLED_INPUT_BYTES` bounds it.
         let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });
         if held > self.config.client_query_buffer_limit as usize && !client.session.modes.applies {
             warn!("Closing client that reached max query buffer length: id={} addr={}", client.id, client.address());
             self.metrics.stats.counters.query_buffer_limit_disconnections += 1;
             return Fate::Close;
         }
-        // Here as well as at the end of the tick, as the input of one tick can ask for any amount of output.
+        // Checked here as well as at the end of the tick, because one tick's input can produce any amount of output.
         if client.output_bytes() > OUTPUT_PAUSE_BYTES && !client.session.modes.applies {
             client.paused_by.add(PauseReason::OUTPUT);
         }
@@ -232,13 +233,13 @@ impl Shard {
         Fate::Keep
     }
 
-    /// Ends a client that sends no more, once everything that it has sent is executed.
+    /// Ends a half-closed client once all its commands have been executed.
     fn finish_input(&mut self, client: &mut Client) -> Fate {
         if client.paused_by.has(PauseReason::PAUSE)
             || client.paused_by.has(PauseReason::BLOCKED)
             || client.paused_by.has(PauseReason::LEAVING)
         {
-            // As Redis: who leaves before CLIENT PAUSE is over, or while it waits, leaves without an answer.
+            // As in Redis, a client that disconnects while paused or blocked gets no reply.
             return Fate::Close;
         }
         if !client.paused_by.any() {
@@ -247,12 +248,12 @@ impl Shard {
         Fate::Keep
     }
 
-    /// Goes on with a client's input after a pause.
+    /// Resumes processing a client's input after a pause.
     pub(super) fn go_on(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, &[]));
     }
 
-    /// Removes a reason for a client to wait, and lets it go on in the next tick when none is left.
+    /// Removes one pause reason. If none remains, the client resumes in the next tick.
     pub(in crate::shard) fn release(&mut self, client: &mut Client, reason: PauseReason) {
         if client.paused_by.has(reason) {
             client.paused_by.remove(reason);
@@ -265,9 +266,9 @@ impl Shard {
         }
     }
 
-    // Bytes out
+    // Sending
 
-    /// A part of what is being sent has left; the rest takes `held` bytes.
+    /// Handles a partial send. The unsent rest occupies `held` bytes.
     fn on_sent_part(&mut self, socket: SocketId, bytes: usize, held: usize) {
         self.metrics.stats.counters.net_output_bytes += bytes as u64;
         let now_ms = self.now_ms;
@@ -277,8 +278,8 @@ impl Shard {
         client.traffic.sent_bytes += bytes as u64;
         client.traffic.active_ms = now_ms;
         client.output.sent_ms = now_ms;
-        let look = client.paused_by.any() || client.output.over_soft_limit.is_some();
-        if look {
+        let needs_flush = client.paused_by.any() || client.output.over_soft_limit.is_some();
+        if needs_flush {
             self.clients.touch_socket(socket);
         }
     }
@@ -290,19 +291,19 @@ impl Shard {
         let client = &mut connection.client;
         client.output.sending_bytes = 0;
         if !buffer.uncounted.is_empty() {
-            // What had to wait there has grown likewise.
+            // The reply queue has grown for the same reason, so shrink it too.
             client.output.replies.shed();
         }
         client.traffic.sent_bytes += bytes as u64;
         client.traffic.active_ms = now_ms;
-        let look = !client.output.ready.is_empty() || client.paused_by.any();
-        if look {
+        let needs_flush = !client.output.ready.is_empty() || client.paused_by.any();
+        if needs_flush {
             self.clients.touch_socket(socket);
         }
         self.clients.recycle(buffer);
     }
 
-    /// Ends the tick: replies and batches leave, those who waited go on.
+    /// Ends the tick: sends replies and batches, and resumes waiting clients.
     pub fn end_tick(&mut self, io: &mut ShardIo) {
         if self.has_heavy_work() {
             self.run_heavy_work(io);
@@ -311,7 +312,7 @@ impl Shard {
             self.share_eviction(io);
         }
         if !self.data.keyspace.changes.is_empty() {
-            // What expiry and eviction did beside commands.
+            // Changes made by expiry and eviction outside commands.
             self.process_key_changes(io, None);
         }
         if !lazy_free::is_empty() {
@@ -331,7 +332,8 @@ impl Shard {
         self.tell_changes(io);
         self.go_on_after_full_outbox(io);
         self.send_pushed(io);
-        // Nothing below writes. Sends may leave as soon as they are handed over: when the submission queue is full, the kernel gets it at once.
+        // Nothing below writes data. A send can leave as soon as it is queued, because a full submission queue is
+        // submitted at once.
         self.close_log(io);
         let to_flush = self.clients.begin_flush();
         for &socket in &to_flush {
@@ -350,20 +352,20 @@ impl Shard {
             }
         }
         self.clients.end_flush(to_flush);
-        // Before the commands: what a client published reaches subscribers before what it did afterwards.
+        // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
         self.post_batches(io);
         if self.moves.is_on() {
             self.tend_moves(io);
         }
-        debug_assert!(self.data.is_log_closed(), "something was written behind the end of the tick's batch");
+        debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.metrics.end_tick();
         if self.clients.has_runnable() || self.fairness.has_queued() {
             io.tick_again();
         }
     }
 
-    /// Those whose turn it is in this tick.
+    /// Resumes the clients and batches that are scheduled for this tick.
     pub fn resume_waiting(&mut self, io: &mut ShardIo) {
         self.fairness.begin_tick(self.now_ms, self.has_heavy_work());
         let looks_for_stream = self.rest_late_reads(io);
@@ -386,14 +388,14 @@ impl Shard {
             return;
         }
         if (0..self.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || self.is_bus_behind(io) {
-            // Nobody tells when that has left.
+            // No event signals that the outbox has drained, so poll.
             io.look_again();
             return;
         }
         if self.is_log_behind() {
             return;
         }
-        // Eviction has ticks of its own.
+        // Eviction schedules its own ticks.
         if self.batches.has_held_back() && (!self.gates.full || self.gates.paused) {
             if self.may_answer_held_back(io) { io.tick_again() } else { io.look_again() }
         }
@@ -407,7 +409,7 @@ impl Shard {
         }
     }
 
-    /// Hands over what a client is to get, and looks after its limits.
+    /// Submits a client's output and enforces its output limits.
     fn send(&mut self, io: &mut ShardIo, client: &mut Client) -> Fate {
         if client.leaving {
             return Fate::Close;
@@ -422,9 +424,12 @@ impl Shard {
         }
         let limits = &self.config.client_output_buffer_limit;
         let limit = if client.subscribed { limits.pubsub } else { limits.normal };
-        let stranger = !client.session.is_authenticated() && pending > UNAUTHENTICATED_OUTPUT_BYTES;
-        if client.output.overflowed || stranger || over_limit(limit, pending, &mut client.output.over_soft_limit) {
-            // What did not fit any more was not written.
+        let over_unauthenticated_limit = !client.session.is_authenticated() && pending > UNAUTHENTICATED_OUTPUT_BYTES;
+        if client.output.overflowed
+            || over_unauthenticated_limit
+            || over_limit(limit, pending, &mut client.output.over_soft_limit)
+        {
+            // Output beyond the hard limit was never written.
             let more = if client.output.overflowed { ", and more was to come" } else { "" };
             warn!(
                 "Client id={} addr={} closed for overcoming of output buffer limits: {pending} bytes wait for it{more}.",
@@ -437,7 +442,7 @@ impl Shard {
         if client.output.missed_changes && pending < OUTPUT_PAUSE_BYTES / 2 {
             self.tell_missed(client);
         }
-        // Behind the look at the limits: what may be cut short must not be sent.
+        // Must follow the limit check: truncated output must not be sent.
         let has_output = (!client.output.ready.is_empty() || client.output.unsaved.is_some())
             && !(client.session.modes.in_block && Shard::holds_tentative_reply(client));
         if has_output && (self.awaits_rest_of_pipeline(client) || self.fairness.gathers_replies(client)) {
@@ -447,13 +452,10 @@ impl Shard {
             && client.output.sending_bytes == 0
             && let Some(mut out) = self.take_output(client)
         {
-            debug_assert!(
-                self.data.is_log_closed(),
-                "a reply would leave before the writes of its tick have their number"
-            );
+            debug_assert!(self.data.is_log_closed(), "a reply would be sent before its tick's log batch is numbered");
             if !client.output.uncounted.is_empty() {
                 out.uncounted = client.output.uncounted.take(memory::good_size(out.buf.capacity()));
-                // The rest waits behind replies of other cores.
+                // The rest is queued after pending replies from other shards.
                 client.output.uncounted = client.output.uncounted.take(2 * client.output_bytes());
             }
             client.output.sending_bytes = out.len();
@@ -461,7 +463,8 @@ impl Shard {
             self.metrics.stats.counters.writes_processed += 1;
             io.send_quietly(client.socket, out);
             if client.paused_by.has(PauseReason::ENDING) {
-                // The end follows the last reply without a pause: who keeps connections must not take this one for alive.
+                // Close right after the last reply, so that a connection pool does not mistake this connection for a
+                // live one.
                 io.tick_again();
             }
         }
@@ -473,7 +476,8 @@ impl Shard {
         if client.paused_by.has(PauseReason::OUTPUT) | (client.output.kept != Kept::Nowhere) {
             self.regulate_others(io, client);
         }
-        // Any other client goes on whether that has left or not. It may have been on its way for some ticks, and have got company since.
+        // Only these clients need the send's completion. The send may have started several ticks ago, with more output
+        // queued since.
         let waits =
             client.paused_by.any() || client.output.over_soft_limit.is_some() || !client.output.ready.is_empty();
         if client.output.sending_bytes > 0 && waits {
@@ -482,8 +486,9 @@ impl Shard {
         Fate::Keep
     }
 
-    /// Whether the replies that are ready wait for those from other cores or the next slice: a second send costs more than all hops of a short pipeline.
-    /// A light client that sends more before it has its replies is not delayed, since its queue may never run empty.
+    /// Returns whether ready replies should wait for those from other shards or from the next time slice: a second send
+    /// costs more than all the hops of a short pipeline. A light client that sends more before it has its replies is
+    /// not delayed, since its queue may never empty.
     #[inline]
     fn awaits_rest_of_pipeline(&self, client: &Client) -> bool {
         let output = &client.output;
@@ -494,7 +499,7 @@ impl Shard {
             && output.pipeline_began_ms.is_some_and(|began| self.now_ms.abs_diff(began) < COALESCE_MS)
     }
 
-    /// What is to be sent now.
+    /// Takes the output that may be sent now.
     #[inline]
     fn take_output(&mut self, client: &mut Client) -> Option<Out> {
         if self.gates.unsaved || client.output.unsaved.is_some() {
@@ -503,16 +508,16 @@ impl Shard {
         Some(std::mem::take(&mut client.output.ready))
     }
 
-    // How they end
+    // Closing
 
-    /// Executes nothing more of the client and ends it when its replies are out. What it still sends is read and dropped: closing a
-    /// socket with unread bytes would take the last replies back.
+    /// Stops executing a client's commands and closes it once its replies are sent. Further input is read and dropped,
+    /// because closing a socket with unread bytes would discard the last replies.
     pub(in crate::shard) fn end(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::ENDING);
         self.clients.touch(client);
     }
 
-    /// Answers a client that does not speak the protocol, and ends it.
+    /// Replies with a protocol error and ends the client.
     pub(in crate::shard) fn refuse(&mut self, client: &mut Client, error: &Error) {
         if client.session.reply_mode == ReplyMode::On {
             self.reply_error(client, error);
@@ -520,7 +525,7 @@ impl Shard {
         self.end(client);
     }
 
-    /// Ends a connection at once; one whose block has begun to run, when all of the block has run.
+    /// Closes a connection at once or, if its MULTI block is running, when the block has finished.
     pub(in crate::shard) fn close(&mut self, io: &mut ShardIo, socket: SocketId) {
         match self.clients.get_mut(socket) {
             Some(connection) if connection.client.session.modes.in_block => {
@@ -534,17 +539,17 @@ impl Shard {
         self.forget(io, socket);
     }
 
-    /// Ends those of these clients whose peers are gone, where no event has told so. Before Linux 6.18.20 a multishot receive may keep to itself an end that
-    /// comes right behind the last bytes, and of a client that is silent nothing else would ever tell.
+    /// Ends any of these clients whose peer hung up without an event. Before Linux 6.18.20, a multishot receive can
+    /// miss an EOF that directly follows the last bytes, and nothing else would reveal it for a silent client.
     pub(in crate::shard) fn end_hung_up(&mut self, io: &mut ShardIo, sockets: &[SocketId]) {
-        // The last bytes of some may be among what is still to be told.
+        // Unprocessed completions may still hold some clients' last bytes.
         if sockets.is_empty() || !io.has_told_all() {
             return;
         }
         let fds: Vec<RawFd> = sockets.iter().map(|socket| io.fd(*socket).unwrap_or(-1)).collect();
         let gone = sockets.iter().zip(net::hung_up(&fds)).filter(|(_, gone)| *gone);
         for (socket, _) in gone {
-            // What it has sent is executed before its end, unless its command waits: then nothing behind that is.
+            // Unread input must be executed first, unless the client is blocked: then its later commands never run.
             let waits = self.clients.get(*socket).is_some_and(|client| client.blocked.is_some());
             if waits || io.unread_bytes(*socket) == 0 {
                 self.on_ended(io, *socket);
@@ -552,9 +557,9 @@ impl Shard {
         }
     }
 
-    /// Closes clients that have been idle for longer than `timeout`, or have taken nothing for so long of what waits for them, and those that are gone
-    /// without a word; lets idle ones give back memory. Each call looks at one part of the clients, so that thousands of them cost an idle core next to
-    /// nothing.
+    /// Closes clients that have been idle or unable to receive for longer than `timeout`, detects silent disconnects,
+    /// and frees the buffers of idle clients. Each call visits only some clients, so thousands of them cost an idle
+    /// shard almost nothing.
     pub fn sweep_clients(&mut self, io: &mut ShardIo) {
         let timeout_ms = u64::from(self.config.timeout) * 1000;
         let now_ms = self.now_ms;
@@ -577,7 +582,7 @@ impl Shard {
                     input.bytes.free();
                 }
             }
-            // Soft limits run out without any event of the client's own.
+            // A soft limit can expire without any event on the connection.
             if client.output.over_soft_limit.is_some() {
                 over_limit.push(client.socket);
             }
@@ -594,16 +599,16 @@ impl Shard {
     }
 }
 
-/// What becomes of a client at the end of a tick.
+/// What happens to a client at the end of a tick.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Keep,
     Close,
-    /// It goes to the replication executor.
+    /// Hand the connection over to the control executor.
     Leave,
 }
 
-/// Whether output of `pending` bytes passes the limit: the hard one at once, the soft one when it lasts.
+/// Returns whether `pending` bytes of output exceed the hard limit, or have exceeded the soft limit for too long.
 fn over_limit(limit: OutputLimit, pending: usize, over_since: &mut Option<Instant>) -> bool {
     if limit.hard_bytes > 0 && pending as u64 > limit.hard_bytes {
         return true;

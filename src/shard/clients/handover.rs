@@ -1,7 +1,7 @@
-//! Connections that leave this core for the replication executor, as they want to be replicas or bring migrating slots.
+//! Hands connections over to the control executor when they become replicas or import migrating slots.
 //!
-//! A connection goes when nothing of it is on its way: all it was answered has left, and its receive has ended. What it sent behind its PSYNC goes
-//! along.
+//! A connection is handed over once nothing is in flight: all its replies are sent and its receive has ended. Any input
+//! after the PSYNC is passed along.
 
 use crate::commands::replication::ReplicaCapabilities;
 use crate::commands::{Handler, Server};
@@ -11,19 +11,20 @@ use crate::session::client::{Client, Connection, Kept, PauseReason};
 use crate::shard::{Handover, Message, Shard, ShardIo};
 
 impl Shard {
-    /// Hands a client over that has said PSYNC or SYNC, which all its earlier commands have answered before. It is not answered here any more.
+    /// Starts the handover of a client that sent PSYNC or SYNC. Its earlier commands have all been answered, and this
+    /// shard sends it no further replies.
     pub fn hand_over(&mut self, client: &mut Client, args: &Args<'_>, capabilities: ReplicaCapabilities) {
         client.leaves = Some(Box::new((args.to_owned(), capabilities)));
         client.paused_by.add(PauseReason::LEAVING);
         self.clients.touch(client);
     }
 
-    /// Whether a client that is to be handed over can go now.
+    /// Returns whether a client awaiting handover has no I/O in flight.
     pub(super) fn can_leave(&self, io: &mut ShardIo, client: &Client) -> bool {
         client.leaves.is_some() && client.output_bytes() == 0 && !io.is_receiving(client.socket)
     }
 
-    /// Lets a client go that can.
+    /// Passes a drained connection to the control executor.
     pub(super) fn finish_handover(&mut self, io: &mut ShardIo, socket: SocketId) {
         let Some(connection) = self.forget(io, socket) else { return };
         let Connection { mut input, client } = *connection;
@@ -45,7 +46,7 @@ impl Shard {
         io.post(REPLICATION, Message::Handover(Box::new(handover)));
     }
 
-    /// Takes a connection out of everything that knows it on this core.
+    /// Removes a connection and every reference to it on this shard.
     pub(in crate::shard) fn forget(&mut self, io: &mut ShardIo, socket: SocketId) -> Option<Box<Connection>> {
         let mut connection = self.clients.remove(socket)?;
         self.end_waiting(io, &mut connection.client);

@@ -1,9 +1,9 @@
-//! Clients that are threads of this process and act for a remote peer: the HTTP server's.
+//! In-process clients: threads of the HTTP server that act on behalf of a remote peer.
 //!
-//! Guarantees
-//! - a connection is a socket pair, so it needs no listener and no other process can make one
-//! - the client has the addresses of its peer, for protected mode, CLIENT LIST and ACL LOG
-//! - `maxclients` does not refuse it, so that a full node can be monitored. The caller bounds the number of its connections
+//! Invariants
+//! - A connection is a socket pair, so it needs no listener and no other process can open one.
+//! - The client carries its peer's addresses, for protected mode, CLIENT LIST and ACL LOG.
+//! - `maxclients` does not apply, so that a full node can be monitored. The caller bounds its number of connections.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -17,19 +17,19 @@ use crate::shard::{Arrival, Shard, ShardIo};
 
 /// Token of the signal that the first shard watches.
 pub const SIGNAL_TOKEN: u32 = 1;
-/// Connections that wait for the first shard. More are refused.
+/// Maximum number of connections waiting for the first shard. Further ones are refused.
 const MAX_WAITING: usize = 32;
 
 /// Whether a client may use a node on which the default user, or the `user` that it will log in as, has no password.
 pub enum OpenNode {
-    /// As far as protected mode allows.
+    /// Allowed, subject to protected mode.
     Allowed,
     Refused {
         user: Vec<u8>,
     },
 }
 
-/// Where threads connect to the node.
+/// The endpoint through which threads of this process connect to the node.
 pub struct InProcess {
     signal: Signal,
     state: Mutex<State>,
@@ -45,7 +45,7 @@ impl InProcess {
         Ok(InProcess { signal: Signal::new()?, state: Mutex::new(State { waiting: Vec::new(), config }) })
     }
 
-    /// A connection that the node refuses is closed without a reply.
+    /// Opens a connection to the node. If the node refuses it, it is closed without a reply.
     pub fn connect(&self, ends: Ends, open_node: OpenNode) -> io::Result<UnixStream> {
         let (own, other) = UnixStream::pair()?;
         let mut state = self.state();
@@ -58,7 +58,7 @@ impl InProcess {
         Ok(own)
     }
 
-    /// The current configuration.
+    /// Returns the current configuration.
     pub fn config(&self) -> Arc<Config> {
         self.state().config.clone()
     }

@@ -1,9 +1,8 @@
-//! Where the node listens: the addresses of `bind` with `port` and `tls-port`, shared by all shards; with `core-endpoints` a port of each shard's own; a
-//! UNIX socket.
-//! Connections are accepted or refused in `connections.rs`.
+//! The node's listening sockets: the `bind` addresses with `port` and `tls-port`, shared by all shards; one port per
+//! shard with `core-endpoints`; and a UNIX socket. Connections are accepted or refused in `connections.rs`.
 //!
-//! A changed configuration opens what is missing and closes what is no longer wanted. What stays is not touched, so that no client that
-//! connects meanwhile is turned away.
+//! A configuration change opens missing listeners and closes unwanted ones. The rest are untouched, so clients that
+//! connect meanwhile are not refused.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,16 +18,16 @@ use crate::net::{self, Held, ListenError};
 use crate::runtime::SocketId;
 use crate::shard::ShardIo;
 
-/// Tokens of the kinds of listeners.
+/// Tokens that identify the kinds of listeners.
 pub const LISTENER_TCP: u32 = 0;
 pub const LISTENER_UNIX: u32 = 1;
 /// A shard's own port (`core-endpoints`).
 pub const LISTENER_CORE: u32 = 2;
 pub const LISTENER_TLS: u32 = 3;
-/// Stands for a listener where a thread of this process has connected (`in_process.rs`).
+/// Pseudo-listener for in-process connections (`in_process.rs`).
 pub const LISTENER_IN_PROCESS: u32 = 4;
 
-/// How long a start waits for an address that a predecessor has just had.
+/// How long start-up waits for a previous process to release an address.
 const FREE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Listeners of one shard, with their tokens.
@@ -36,16 +35,16 @@ pub type Listeners = Vec<(u32, OwnedFd)>;
 
 /// The TCP listeners of a configuration.
 pub struct NewListeners {
-    /// What each shard did not have yet.
+    /// The newly opened listeners, by shard.
     pub opened: Vec<Listeners>,
-    /// Everything that the configuration names, with its tokens.
+    /// All configured addresses, with their tokens.
     pub wanted: Vec<(u32, SocketAddr)>,
 }
 
 /// Opens the listeners that the node starts with, for each shard.
 pub fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
     let nothing: Vec<_> = (0..shards).map(|_| Vec::new()).collect();
-    // What starts servers by the dozen looks for these words, to try the next port.
+    // Tools that launch many servers match this text to try the next port.
     let aborting = |error: String| format!("{error}. Failed listening on port {}, aborting.", config.main_port());
     let mut listeners = open_tcp(config, &nothing, FREE_WITHIN).map_err(aborting)?.opened;
     if !config.unixsocket.is_empty() {
@@ -71,7 +70,7 @@ pub fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, 
     }
 }
 
-/// Whether shards that are to be added could open their ports of `core-endpoints`.
+/// Checks that the shards to be added can open their `core-endpoints` ports.
 pub fn check_core_ports(config: &Config, shards: Range<usize>) -> Result<(), String> {
     let nothing = [Vec::new()];
     shards.filter(|_| config.core_endpoints).try_for_each(|shard| {
@@ -80,26 +79,26 @@ pub fn check_core_ports(config: &Config, shards: Range<usize>) -> Result<(), Str
     })
 }
 
-/// Where a shard listens for TCP connections.
+/// Returns a shard's TCP listeners, with their tokens.
 pub fn held(io: &ShardIo) -> Vec<(u32, Held)> {
     let mut held = Vec::new();
     for (token, fd) in io.listeners() {
         match Held::of(fd) {
             Ok(Some(own)) => held.push((token, own)),
             Ok(None) => {}
-            Err(error) => warn!("A listener cannot say where it listens: {error}"),
+            Err(error) => warn!("Failed to read a listener's address: {error}"),
         }
     }
     held
 }
 
-/// Opens the TCP listeners that `config` names and that are not among those held, given by shard.
+/// Opens the TCP listeners of `config` that are missing from `held`, which is indexed by shard.
 pub fn reopen(config: &Config, held: &[Vec<(u32, Held)>]) -> Result<NewListeners, String> {
-    // The node serves already: it is not to stand still for this.
+    // The node is already serving, so do not wait for an address to become free.
     open_tcp(config, held, Duration::ZERO)
 }
 
-/// Begins to serve a connection that has come to a listener with this token.
+/// Configures and registers a connection accepted by the listener with this token.
 pub fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Config) -> SocketId {
     if !matches!(listener, LISTENER_UNIX | LISTENER_IN_PROCESS) {
         net::prepare_tcp(&fd, Duration::from_secs(config.tcp_keepalive.into()));
@@ -112,7 +111,7 @@ pub fn uses_tls(listener: u32, config: &Config) -> bool {
     listener == LISTENER_TLS || (listener == LISTENER_CORE && config.has_tls_core_endpoints())
 }
 
-/// Accepts at new listeners as well, and no longer at TCP listeners that are not wanted. Connections stay.
+/// Starts accepting on `opened`, and closes TCP listeners that are not in `wanted`. Existing connections stay open.
 pub fn listen_instead(io: &mut ShardIo, opened: Listeners, wanted: &[(u32, SocketAddr)]) {
     for (token, fd) in opened {
         io.listen(token, fd);
@@ -147,7 +146,7 @@ fn core_port(config: &Config, shard: usize) -> Result<u16, String> {
 struct Opening<'a> {
     backlog: i32,
     free_within: Duration,
-    /// What each shard has.
+    /// The existing listeners, by shard.
     held: &'a [Vec<(u32, Held)>],
     all_held: Vec<Held>,
     new: NewListeners,
@@ -164,7 +163,7 @@ impl<'a> Opening<'a> {
         }
     }
 
-    /// Lets some shards listen at all addresses with this port; at how many there are.
+    /// Makes the `owners` listen on this port at every `bind` address. Returns the number of addresses.
     fn open_port(&mut self, config: &Config, port: u16, owners: Range<usize>, token: u32) -> Result<usize, String> {
         let mut listening = 0;
         for host in &config.bind {
@@ -181,7 +180,7 @@ impl<'a> Opening<'a> {
         Ok(listening)
     }
 
-    /// Lets some shards share an address, which nobody else may be using.
+    /// Makes the `owners` share an address, which must not otherwise be in use.
     fn open_address(&mut self, address: SocketAddr, owners: Range<usize>, token: u32) -> Result<(), ListenError> {
         if self.new.wanted.iter().any(|(_, other)| net::overlap(*other, address)) {
             let error = io::Error::other(

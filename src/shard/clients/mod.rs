@@ -1,5 +1,5 @@
-//! The I/O of a core's clients: listening, accepting, reading, sending, closing; moves; pauses; and what they are sent beside replies: pub/sub messages and
-//! invalidations. What is kept for each client is in [`crate::session`].
+//! Client I/O on one shard: listening, accepting, reading, sending, closing, moving and pausing, plus pub/sub messages
+//! and invalidations. Per-client state is in [`crate::session`].
 
 pub mod caching;
 mod connections;

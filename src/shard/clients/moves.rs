@@ -1,13 +1,14 @@
-//! Connections change their core while they are served. [`placement`] chooses which, and where to.
+//! Moves live connections between shards. [`placement`] chooses the connections and their destinations.
 //!
-//! A move pauses the client between two commands and stops its receive. Once every reply has left, the socket, the session and the unparsed input
-//! travel in one message. A move is called off when it has stalled for [`MOVE_PATIENCE`], or after [`MOVE_TIMEOUT`] in all.
+//! A move pauses the client between two commands and stops its receive. Once every reply is sent, the socket, the
+//! session and the unparsed input travel in one message. A move is cancelled when it has stalled for
+//! [`MOVE_STALL_TIMEOUT`], or after [`MOVE_TIMEOUT`] in total.
 //!
 //! Invariants
-//! - nothing refers to a client by its core and socket when it leaves: clients with such state stay ([`may_move`])
-//! - no client is between two cores while a [`hold_moves`] guard exists, so a question to all cores meets each client exactly once, and users do not
-//!   change under a client in transit
-//! - `maxclients` counts a client throughout
+//! - Nothing refers to a departing client by shard and socket. Clients with such state stay ([`may_move`]).
+//! - No client is in transit while a [`hold_moves`] guard exists. A query to all shards thus sees each client exactly
+//!   once, and users do not change during a move.
+//! - `maxclients` counts a client throughout its move.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,15 +24,16 @@ use crate::shard::limits::{MOVE_PATIENCE, MOVE_REST_MS, MOVE_TIMEOUT, TRANSIT_PO
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots::SlotMap;
 
-/// An upper estimate of what a request costs beside its command, mostly in the kernel. Loads are scaled down to the core's measured time.
+/// Upper estimate of the per-request overhead, mostly in the kernel. Loads are scaled down to the shard's measured
+/// time.
 const REQUEST_OVERHEAD_US: f64 = 20.0;
 
-/// One core's part.
+/// Per-shard state of connection moves.
 #[derive(Default)]
 pub struct Moves {
     /// One for each client with [`PauseReason::MOVING`].
     departures: Vec<Departure>,
-    /// The slot map of the last round, and when it was first seen. Affinities from before are void.
+    /// The slot map of the last round. Affinities recorded before `slots_since_ms` are invalid.
     slots: Option<SlotMap>,
     slots_since_ms: u64,
 }
@@ -47,11 +49,11 @@ struct Departure {
     socket: SocketId,
     to: ExecutorId,
     began: Instant,
-    /// Since when the node has had no work left for the client. Until then it would have waited without the move, too.
+    /// When the node ran out of work for the client. Before that, the client would have waited even without the move.
     stalled_since: Option<Instant>,
 }
 
-/// A client between two cores.
+/// A client in transit between two shards.
 pub struct MovedClient {
     connection: Detached,
     input: Input,
@@ -66,7 +68,8 @@ pub struct MovedClient {
     _in_transit: Counted,
 }
 
-/// Keeps moves and questions about all clients apart. Each side raises its own count before it reads the other's.
+/// Mutual exclusion between moves and queries over all clients. Each side increments its own count before it reads the
+/// other's.
 #[derive(Default)]
 pub struct Transit {
     clients: Arc<AtomicUsize>,
@@ -96,7 +99,7 @@ impl Drop for Counted {
     }
 }
 
-/// Waits for the clients in transit to arrive. No other leaves its core until the result is dropped.
+/// Waits for clients in transit to arrive, and blocks new moves until the guard is dropped.
 pub async fn hold_moves(core: &Rc<Core<Shard>>) -> Counted {
     let shared = core.with(|shard, _| shard.shared.clone());
     let hold = Counted::new(&shared.transit.holds);
@@ -107,7 +110,7 @@ pub async fn hold_moves(core: &Rc<Core<Shard>>) -> Counted {
 }
 
 impl Shard {
-    /// One round of placement. `busy` has the load of each active core.
+    /// Runs one round of connection placement. `busy` holds the load of each active shard.
     pub fn balance_connections(&mut self, io: &mut ShardIo, busy: &[f64]) {
         if self.moves.slots.as_ref() != Some(&self.slots) {
             (self.moves.slots, self.moves.slots_since_ms) = (Some(self.slots.clone()), self.now_ms);
@@ -116,15 +119,15 @@ impl Shard {
             return;
         }
         let counts = (0..busy.len()).map(|shard| self.shared.of(shard).clients.load(Ordering::Relaxed));
-        let cores: Vec<_> =
+        let shard_states: Vec<_> =
             busy.iter().zip(counts).map(|(&busy, connections)| CoreState { busy, connections }).collect();
-        let candidates = self.weigh_clients(io, cores.get(self.id));
-        for (socket, to) in placement::plan(self.id, &cores, candidates) {
+        let candidates = self.weigh_clients(io, shard_states.get(self.id));
+        for (socket, to) in placement::plan(self.id, &shard_states, candidates) {
             self.begin_move(io, socket, to);
         }
     }
 
-    /// Sends every client that can move to another active core, chosen at random. For tests.
+    /// Sends every movable client to another active shard, chosen at random. For tests.
     pub fn shuffle_connections(&mut self, io: &mut ShardIo) {
         let others: Vec<_> = (0..self.shared.active_shards()).filter(|core| *core != self.id).collect();
         if others.is_empty() {
@@ -136,7 +139,7 @@ impl Shard {
         }
     }
 
-    /// Estimates the load of the next [`WEIGHED_A_ROUND`] clients, and returns those that can move.
+    /// Estimates the load of the next [`CLIENTS_WEIGHED_PER_ROUND`] clients, and returns those that can move.
     fn weigh_clients(&mut self, io: &mut ShardIo, own: Option<&CoreState>) -> Vec<Candidate<SocketId>> {
         let now_ms = self.now_ms;
         let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
@@ -175,7 +178,8 @@ impl Shard {
         io.tick_again();
     }
 
-    /// Ends a tick, behind everything else that it posts: what a client has caused is on its way before the client is.
+    /// Completes or cancels pending moves. Runs last in a tick, so that a client's messages are posted before the
+    /// client itself.
     #[cold]
     pub(super) fn tend_moves(&mut self, io: &mut ShardIo) {
         let now = Instant::now();
@@ -198,7 +202,7 @@ impl Shard {
                 return true;
             }
             connection.client.paused_by.remove(PauseReason::MOVING);
-            // Also if it waits for something else: its receive has to start again.
+            // Schedule the client even if it is paused for another reason: its receive must restart.
             self.clients.schedule(*socket);
             self.metrics.stats.counters.connection_moves_cancelled += 1;
             false
@@ -209,7 +213,7 @@ impl Shard {
     fn depart(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId, in_transit: Counted) {
         let Some(detached) = io.detach(socket) else { return self.close(io, socket) };
         let Some(connection) = self.clients.remove(socket) else { return };
-        // Every field is named, so that a new one cannot be left behind unnoticed.
+        // Every field is named, so that adding one causes a compile error here.
         let Client {
             id,
             about,
@@ -249,7 +253,7 @@ impl Shard {
 
     pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
         let MovedClient { id, about, traffic, routing, placement, wrote, .. } = moved;
-        // Closed, as is any client whose user is gone.
+        // If the client's user was deleted, close the connection.
         let Some(session) = moved.session.attach(&self.access.users) else { return self.shared.remove_client(self.id) };
         let socket = io.attach(moved.connection);
         let fresh = Client::new(id, socket, about.ends.clone(), None, session, self.now_ms);
@@ -261,7 +265,7 @@ impl Shard {
     }
 }
 
-/// The part of a core's time that a client has asked for since the last call.
+/// Returns the share of a shard's time that a client has used since the last call.
 fn take_load(client: &mut Client, now_ms: u64) -> f64 {
     let placement = &mut client.placement;
     let since_ms = std::mem::replace(&mut placement.weighed_ms, now_ms).max(client.about.connected_ms);
@@ -281,7 +285,7 @@ fn may_begin(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
         && !io.is_handshaking(client.socket)
 }
 
-/// Whether nothing ties a client to its core, apart from commands and replies that are under way.
+/// Returns whether nothing ties a client to its shard, apart from commands and replies in flight.
 fn may_move(Connection { input, client }: &Connection) -> bool {
     let is_in_transaction =
         client.session.modes.any() || client.block.running.is_some() || !client.block.watched.is_empty();
@@ -295,7 +299,8 @@ fn may_move(Connection { input, client }: &Connection) -> bool {
     !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
 }
 
-/// Whether commands of a client are still running, or its completions may be queued behind those of others.
+/// Returns whether a client's commands are still running, or its completions may be queued after those of other
+/// clients.
 fn waits_for_node(io: &mut ShardIo, Connection { input, client }: &mut Connection) -> bool {
     // Only the receive of a large value is not cancelled, and so depends on the peer.
     let is_cancelling = io.is_receiving(client.socket) && input.parser.large().is_none();
@@ -305,7 +310,7 @@ fn waits_for_node(io: &mut ShardIo, Connection { input, client }: &mut Connectio
         || !(io.can_detach(client.socket) || io.has_told_all())
 }
 
-/// Whether nothing of a client is under way, between cores or in the kernel.
+/// Returns whether a client has nothing in flight, between shards or in the kernel.
 fn is_drained(io: &mut ShardIo, client: &Client) -> bool {
     client.paused_by == PauseReason::MOVING
         && client.output.replies.is_empty()

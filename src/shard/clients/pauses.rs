@@ -1,4 +1,4 @@
-//! Clients that are held up: by CLIENT PAUSE, and by the node itself during a failover and a shutdown.
+//! Client pauses: CLIENT PAUSE, and write pauses that the node imposes, such as during failover and shutdown.
 
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::Traits;
@@ -6,14 +6,14 @@ use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::Shard;
 
-/// CLIENT PAUSE.
+/// The parameters of a CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pause {
     pub until_ms: u64,
     pub writes_only: bool,
 }
 
-/// Why writes are held up, beside CLIENT PAUSE.
+/// A reason for pausing writes, other than CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
     Failover,
@@ -24,13 +24,14 @@ pub enum Hold {
     Migration,
 }
 
-/// What holds clients of this core up, and whom.
+/// The pauses in force on this shard, and the clients waiting for them to end.
 #[derive(Default)]
 pub struct Pauses {
     by_client: Option<Pause>,
-    /// By [`Hold`]: writes are held up for that, as by CLIENT PAUSE WRITE.
+    /// Whether writes are paused for each reason, as by CLIENT PAUSE WRITE. Indexed by [`Hold`].
     by_node: [bool; 4],
-    /// CLIENT PAUSE commands that wait for running scripts. Writes are held up meanwhile, so that no new ones begin.
+    /// Number of CLIENT PAUSE commands waiting for running scripts. Writes are paused meanwhile, so that no new scripts
+    /// start.
     pending: usize,
     waiting: Vec<SocketId>,
 }
@@ -45,13 +46,13 @@ impl Pauses {
         self.by_node[why as usize]
     }
 
-    /// Whether writes are held up for any other reason.
+    /// Returns whether writes are paused for any reason other than `why`.
     pub fn is_paused_beside(&self, why: Hold) -> bool {
         let is_held = self.by_node.iter().enumerate().any(|(other, holds)| *holds && other != why as usize);
         is_held || self.by_client.is_some() || self.pending > 0
     }
 
-    /// Lets a client wait until no pause is in force.
+    /// Makes a client wait until no pause is in force.
     pub fn hold(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::PAUSE);
         self.waiting.push(client.socket);
@@ -59,7 +60,7 @@ impl Pauses {
 }
 
 impl Shard {
-    /// Holds clients up, as CLIENT PAUSE says. The data stands still meanwhile.
+    /// Starts a CLIENT PAUSE on this shard. The data does not change during it.
     pub fn pause(&mut self, pause: Pause) {
         self.pauses.by_client = Some(pause);
         self.rest_expiry_mode();
@@ -80,19 +81,19 @@ impl Shard {
         }
     }
 
-    /// Holds up whoever writes, or no longer. CLIENT PAUSE and UNPAUSE change nothing about that, as in Redis.
+    /// Pauses or resumes writes for the given reason. As in Redis, CLIENT PAUSE and UNPAUSE do not affect this.
     pub fn hold_writes(&mut self, why: Hold, hold: bool) {
         self.pauses.by_node[why as usize] = hold;
         self.apply_holds();
     }
 
-    /// A CLIENT PAUSE begins to wait for running scripts.
+    /// Pauses writes while a CLIENT PAUSE waits for running scripts.
     pub fn begin_pending_pause(&mut self) {
         self.pauses.pending += 1;
         self.apply_holds();
     }
 
-    /// It is in force by now, or was refused.
+    /// Ends the wait of a CLIENT PAUSE that has taken effect or was refused.
     pub fn end_pending_pause(&mut self) {
         self.pauses.pending -= 1;
         self.apply_holds();
@@ -107,7 +108,8 @@ impl Shard {
         }
     }
 
-    /// Whether a client's command has to wait for the end of a pause: then it is to be executed again later.
+    /// Parks the client and returns true if its command must wait for a pause to end. The command is then retried
+    /// later.
     pub(in crate::shard) fn waits_for_unpause(&mut self, client: &mut Client, id: CommandId, traits: Traits) -> bool {
         let waits = self.is_held_up(client, id, traits);
         if waits {
@@ -119,9 +121,9 @@ impl Shard {
     fn is_held_up(&self, client: &Client, id: CommandId, traits: Traits) -> bool {
         match self.pauses.by_client {
             None if !self.are_writes_held() => false,
-            // The stream of a primary does not stop for clients.
+            // The replication stream is never paused.
             _ if client.session.modes.applies => false,
-            // Nothing overtakes what was under way when the pause began.
+            // Nothing may overtake commands that were in flight when the pause began.
             _ if self.has_put_off(self.id, client.socket) => true,
             None | Some(Pause { writes_only: true, .. }) => traits.propagate(),
             // The client that ends the pause must get through.
@@ -129,7 +131,7 @@ impl Shard {
         }
     }
 
-    /// Whether some clients are held up.
+    /// Returns whether any kind of pause is in force.
     pub(in crate::shard) fn is_paused(&self) -> bool {
         self.pauses.by_client.is_some() || self.are_writes_held()
     }
@@ -138,8 +140,9 @@ impl Shard {
         self.pauses.by_node.contains(&true) || self.pauses.pending > 0
     }
 
-    /// Whether nothing may change by itself: clients are paused, or somebody has the whole shard. That may be a SWAPDB, which is under way while it
-    /// has happened here and has no place in the log yet: a key that went now would be another one on a replica.
+    /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
+    /// lock may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on
+    /// a replica.
     pub(in crate::shard) fn stands_still(&self) -> bool {
         self.is_paused() || self.transactions.locks().is_held_whole()
     }

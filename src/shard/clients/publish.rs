@@ -1,11 +1,12 @@
-//! Messages to subscribers: written into the outputs of those here, posted once to each other core that has some.
+//! Pub/sub delivery: writes a message to local subscribers, and posts it once to each other shard that has subscribers.
 //!
-//! Guarantees
-//! - messages that one core publishes reach a subscriber in the order in which they were published
-//! - the reply to a publish leaves when every subscriber on every core has the message in its output. So whoever publishes
-//!   after having seen that reply, on whatever core, cannot overtake it
-//! - a message is encoded once a protocol; a large one is shared by all who get it
-//! - what the client at work publishes to itself comes behind the reply to its command, and nothing comes within a reply
+//! Invariants
+//! - Messages published by one shard reach a subscriber in publication order.
+//! - The reply to a publish is sent once the message is in the output of every subscriber on every shard. A message
+//!   published after that reply, on any shard, cannot overtake it.
+//! - A message is encoded once per protocol. A large payload is shared by all receivers.
+//! - A message that the running client publishes to itself follows its command's reply. No message is written inside a
+//!   reply.
 
 use bytes::Bytes;
 use slab::Slab;
@@ -24,7 +25,7 @@ use crate::shard::limits::{
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots::slot_of;
 
-/// A message on its way.
+/// The body of a message being published.
 #[derive(Clone, Copy)]
 pub struct Payload<'a> {
     bytes: &'a [u8],
@@ -33,7 +34,7 @@ pub struct Payload<'a> {
 }
 
 impl<'a> Payload<'a> {
-    /// A message that is copied to each subscriber.
+    /// Creates a payload that is copied to each subscriber.
     pub fn small(bytes: &'a [u8]) -> Payload<'a> {
         Payload { bytes, shared: None }
     }
@@ -50,17 +51,17 @@ impl<'a> Payload<'a> {
     }
 }
 
-/// A publish for another core.
+/// A published message bound for another shard.
 struct Publication {
     kind: Kind,
     channel: Span,
     payload: Span,
-    /// Who waits for the number of receivers, in [`PubSub::waiting`] of the core that published.
+    /// Index in the publishing shard's [`PubSub::waiting`], if a reply awaits the receiver count.
     ticket: Option<usize>,
 }
 
-/// What one core publishes to the subscribers of another in one tick. Comes back in the same memory, with the numbers of receivers, when
-/// somebody waits for them.
+/// The messages that one shard publishes to another in one tick. If a reply awaits the receiver counts, the same
+/// allocation is sent back with them.
 #[derive(Default)]
 pub struct Publications {
     data: Vec<u8>,
@@ -113,34 +114,34 @@ impl Publications {
     }
 }
 
-/// A publish whose reply waits for other cores.
+/// A publish whose reply waits for other shards.
 struct Waiting {
     socket: SocketId,
-    /// Its place in the publisher's reply queue.
+    /// Position in the publisher's reply queue.
     sequence: u32,
     receivers: i64,
-    /// How many cores have not answered yet.
+    /// Number of shards that have not answered yet.
     cores: usize,
 }
 
-/// One core's part of publish/subscribe.
+/// Per-shard pub/sub state.
 pub struct PubSub {
     pub registry: Registry,
     outgoing: Vec<Option<Box<Publications>>>,
     #[allow(clippy::vec_box)] // they travel boxed
     spare: Vec<Box<Publications>>,
     waiting: Slab<Waiting>,
-    /// Subscribers that have been given something to be sent.
+    /// Subscribers with unsent messages.
     pushed: Vec<SocketId>,
-    /// There were some in this tick.
+    /// Whether any message was pushed in this tick.
     pushes: bool,
-    /// For how many ticks what was pushed has been kept to be sent with more.
+    /// Number of ticks for which pushed messages have been held for batching.
     gathered: u32,
-    /// How many subscribers the message at work has on each core.
+    /// Subscriber count of the current message, by shard.
     reach: Vec<u32>,
-    /// The message at work as each protocol has it; kept for its memory.
+    /// Reusable buffers for the current message, one per protocol.
     encoded: [Out; 2],
-    /// What clients were told while their own commands were at work, in each protocol. Empty but for that time.
+    /// Messages for clients whose own command is running, in each protocol. Empty at other times.
     late: Vec<(SocketId, [Out; 2])>,
 }
 
@@ -190,12 +191,12 @@ impl PubSub {
         self.reach.resize(shards, 0);
     }
 
-    /// Keeps what the client at work is to be told behind the reply to its command.
+    /// Defers a message for the running client until after its command's reply.
     pub fn keep_for(&mut self, client: &Client, message: &Out) {
         late(&mut self.late, client.socket)[index(client.session.proto)].append(message);
     }
 
-    /// How many would get a message now, by what other cores have announced.
+    /// Returns how many subscribers would receive a message, based on the counts that other shards have announced.
     pub fn receivers(&mut self, kind: Kind, channel: &[u8]) -> i64 {
         let mut receivers = 0;
         self.registry.reached(kind, channel, |_, topic| {
@@ -204,7 +205,7 @@ impl PubSub {
         receivers
     }
 
-    /// What the client at work was told since it was asked last.
+    /// Takes the messages deferred for the running client.
     #[inline]
     pub fn take_late(&mut self, client: &Client) -> Option<Out> {
         let at = self.late.iter().position(|(socket, _)| *socket == client.socket)?;
@@ -222,7 +223,8 @@ fn late(late: &mut Vec<(SocketId, [Out; 2])>, client: SocketId) -> &mut [Out; 2]
 }
 
 impl Shard {
-    /// Writes a message into the outputs of its subscribers on this core; how many they are. Leaves in `reach` how many every core has.
+    /// Writes a message to this shard's subscribers and returns their number. Leaves every shard's subscriber count in
+    /// `reach`.
     fn publish_here(&mut self, kind: Kind, channel: &[u8], payload: Payload<'_>) -> u32 {
         let Shard { pubsub, clients, config, .. } = self;
         let PubSub { registry, reach, encoded, late: kept, pushed, pushes, .. } = pubsub;
@@ -245,7 +247,7 @@ impl Shard {
                         }
                         *pushes = true;
                     }
-                    // Of all subscribers, only the client at work is not among the connections.
+                    // The running client is the only subscriber that is absent from the connection table.
                     None => {
                         let own = late(kept, socket);
                         for proto in [Proto::Resp2, Proto::Resp3] {
@@ -261,7 +263,7 @@ impl Shard {
             self.metrics.slots.add(slot_of(channel), Usage { bytes_out, ..Usage::default() });
         }
         for out in encoded {
-            // A shared payload is not to be held on to, nor is much memory.
+            // Do not retain a shared payload or a large buffer.
             out.clear();
             if out.buf.capacity() > KEEP_BUFFER_BYTES {
                 *out = Out::default();
@@ -270,7 +272,7 @@ impl Shard {
         receivers
     }
 
-    /// Puts a message into the batches to the other cores that it reaches; how many these are.
+    /// Adds a message to the batch for each other shard that has subscribers. Returns the number of those shards.
     fn publish_elsewhere(
         &mut self,
         io: &mut ShardIo,
@@ -299,7 +301,8 @@ impl Shard {
         self.pubsub.reach.iter().enumerate().any(|(core, count)| core != self.id && *count > 0)
     }
 
-    /// PUBLISH and SPUBLISH: answers at once when no other core has a subscriber, else when they have answered.
+    /// Runs PUBLISH or SPUBLISH. Replies at once if no other shard has a subscriber, otherwise when those shards have
+    /// answered.
     pub(in crate::shard) fn publish(
         &mut self,
         io: &mut ShardIo,
@@ -356,8 +359,8 @@ impl Shard {
         self.book(client, id, args, started, ":0\r\n".len());
     }
 
-    /// Publishes without waiting for anybody; how many receive it, where other cores are believed to have the subscribers that they
-    /// have announced. For transactions, scripts and keyspace events.
+    /// Publishes without waiting, for transactions, scripts and keyspace events. Returns the receiver count, trusting
+    /// the counts that other shards have announced.
     pub fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
         let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| Bytes::copy_from_slice(payload));
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
@@ -367,7 +370,7 @@ impl Shard {
         receivers + others.map(|(_, count)| i64::from(*count)).sum::<i64>()
     }
 
-    /// Publishes a keyspace event, if `notify-keyspace-events` wants it.
+    /// Publishes a keyspace event, if `notify-keyspace-events` enables it.
     pub(in crate::shard) fn publish_event(
         &mut self,
         io: &mut ShardIo,
@@ -390,7 +393,8 @@ impl Shard {
         }
     }
 
-    /// Gives the client at work, behind the reply to its command, what it was told during it. While a block of it runs, that is kept.
+    /// Appends the messages that a client received during its own command after the reply. Inside a MULTI block they
+    /// stay deferred.
     #[inline]
     pub(in crate::shard) fn tell_late(&mut self, client: &mut Client) {
         if !self.pubsub.late.is_empty() && !client.output.muted && !client.session.modes.in_block {
@@ -408,7 +412,7 @@ impl Shard {
         !self.pubsub.late.is_empty()
     }
 
-    /// At the end of the tick nobody is at work: whoever was is given what was kept.
+    /// Delivers all deferred messages. Runs at the end of the tick, when no command is running.
     #[cold]
     pub(super) fn tell_all_late(&mut self) {
         for (socket, messages) in std::mem::take(&mut self.pubsub.late) {
@@ -419,7 +423,7 @@ impl Shard {
         }
     }
 
-    /// Gives a client a message that is no reply.
+    /// Sends a client an out-of-band message.
     pub(in crate::shard) fn tell(&mut self, client: &mut Client, message: &Out) {
         self.clients.ready_output(client);
         if client.push(message, self.config.client_output_buffer_limit.pubsub.hard_bytes) {
@@ -427,8 +431,8 @@ impl Shard {
         }
     }
 
-    /// Whom to send what was pushed. To send to many subscribers costs far more than to look for what else is there for them: so they
-    /// get their messages when a tick has brought no more, or after some.
+    /// Schedules subscribers with pushed messages for sending. Sending to many subscribers costs far more than polling
+    /// for more messages, so it waits for a tick without new messages, up to `GATHER_TICKS`.
     pub(super) fn send_pushed(&mut self, io: &mut ShardIo) {
         let PubSub { pushed, pushes, gathered, .. } = &mut self.pubsub;
         let more = std::mem::take(pushes);
@@ -440,7 +444,7 @@ impl Shard {
         self.clients.flush_later(pushed.drain(..));
     }
 
-    // Between cores
+    // Between shards
 
     fn post_publications_to(&mut self, io: &mut ShardIo, core: usize) {
         if let Some(batch) = self.pubsub.outgoing[core].take() {
@@ -448,7 +452,7 @@ impl Shard {
         }
     }
 
-    /// What was published in this tick leaves.
+    /// Posts the messages published in this tick to the other shards and the cluster bus.
     pub(in crate::shard) fn post_publications(&mut self, io: &mut ShardIo) {
         self.post_to_bus(io);
         for core in 0..self.pubsub.outgoing.len() {
@@ -456,7 +460,7 @@ impl Shard {
         }
     }
 
-    /// Serves the subscribers of this core with what another one publishes.
+    /// Delivers another shard's publications to this shard's subscribers.
     pub(in crate::shard) fn on_publications(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Publications>) {
         let mut received = std::mem::take(&mut batch.received);
         for item in &batch.items {
@@ -468,7 +472,7 @@ impl Shard {
         }
     }
 
-    /// Another core has served its subscribers: the replies that waited only for it leave.
+    /// Adds another shard's receiver counts, and sends the replies that were waiting only for that shard.
     pub(in crate::shard) fn on_published(&mut self, mut batch: Box<Publications>) {
         for (item, received) in batch.items.iter().zip(&batch.received) {
             let Some(ticket) = item.ticket else { continue };

@@ -1,4 +1,5 @@
-//! Clients of a TLS port. Each counts as a client from its arrival, so `maxclients` also bounds the handshakes in progress.
+//! Clients of a TLS port. Each counts as a client from its arrival, so `maxclients` also bounds the handshakes in
+//! progress.
 
 use std::fmt::Display;
 use std::io;
@@ -24,7 +25,7 @@ impl Shard {
         }
     }
 
-    /// The client's commands are received from here on.
+    /// Starts receiving the client's commands after its TLS handshake.
     pub(super) fn on_handshake_done(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| {
             let client = &mut connection.client;
@@ -42,7 +43,8 @@ impl Shard {
         });
     }
 
-    /// By `tls-auth-clients-user`. Of several URIs, the first that is an enabled user.
+    /// Returns the user name that `tls-auth-clients-user` selects from a certificate. Among several URIs, prefers the
+    /// first that names an enabled user.
     fn user_named_by(&self, certificate: &[u8]) -> Option<Vec<u8>> {
         match self.config.tls_auth_clients_user {
             TlsUserField::Off => None,

@@ -1,11 +1,12 @@
 //! Client-side caching of keys that one shard has lent to another for writing.
 //!
-//! The owner learns of a change only when the key comes back, and by then the writer's reply and messages are on their
-//! way. So a copy of the key's readers travels with it, and the borrower sends the invalidations.
+//! The owner learns of a change only when the key is returned, and by then the writer's reply and messages are in
+//! flight. A copy of the key's readers therefore travels with the key, and the borrower sends the invalidations.
 //!
 //! Invariants
-//! - while a key is lent for writing, only the borrower's client can read it, and the borrower adds it to the copy
-//! - after a change, the copy that comes back replaces the owner's readers; without a change, the owner keeps its own
+//! - While a key is lent for writing, only the borrower's client can read it, and the borrower adds that client to the
+//!   copy.
+//! - After a change, the returned copy replaces the owner's readers. Without a change, the owner keeps its own.
 
 use super::Caching;
 use crate::keyspace::{Changes, What};
@@ -59,7 +60,7 @@ impl Caching {
 }
 
 impl Shard {
-    /// Adds a reader to those of `keys` that are borrowed for writing.
+    /// Adds a reader to each of `keys` that is borrowed for writing.
     pub(super) fn remember_borrowed_reads(&mut self, database: usize, keys: &[Box<[u8]>], reader: Reader) {
         let space = self.data.borrowed();
         for key in keys.iter().filter(|key| space.may_change(database, space.hasher().hash(key))) {
@@ -76,7 +77,7 @@ impl Shard {
         }
     }
 
-    /// Invalidates the borrowed keys that these notes report as changed, once per note.
+    /// Invalidates the borrowed keys that `changes` reports as modified, once per record.
     pub(in crate::shard) fn invalidate_borrowed_in(&mut self, changes: &mut Changes, author: Option<Author>) {
         let notes = changes.unseen();
         if self.caching.borrowed.is_empty() && self.caching.prefixes.is_empty() {
