@@ -1,12 +1,13 @@
-//! `maxmemory`: one budget for the node, kept by all cores.
+//! Eviction: enforces `maxmemory` as one budget for the whole node.
 //!
-//! Before each command a core compares the process's exact memory use with the limit. Above it, the core evicts from its own part, as much as one
-//! command may wait for; fuller cores are asked to do their share too, so a skewed key space is not evicted early. What is still above the limit then
-//! goes beside the commands, on every core in turns.
+//! Before each command, a shard compares the process's exact memory use with the limit. Above it, the shard evicts a
+//! bounded number of its own keys, and asks fuller shards to do their share so that a skewed keyspace is not evicted
+//! too early. Any remaining excess is evicted in the background on every shard.
 //!
-//! Guarantee: memory is at most [`OVERSHOOT_BYTES`] above the limit, and what was under way when that was noticed: what clients have sent, and for each
-//! core one command, and as many of other cores' as use that much again. Commands that may need more memory wait until it is below that again, or are
-//! refused when there is nothing left that could go.
+//! Invariants
+//! - Memory exceeds the limit by at most [`OVERSHOOT_BYTES`] plus the work in flight when that was detected: received
+//!   input and, per shard, one command and remote commands worth another `OVERSHOOT_BYTES`.
+//! - Beyond that, commands that may allocate wait until memory drops, or are refused if nothing is evictable.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -26,7 +27,7 @@ use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
 use crate::types::lazy_free;
 
-/// The eviction policy of a configuration.
+/// Returns the eviction policy of a configuration.
 pub fn policy(config: &Config) -> Policy {
     let kind = match config.maxmemory_policy {
         MaxmemoryPolicy::Noeviction => PolicyKind::NoEviction,
@@ -47,19 +48,19 @@ pub fn policy(config: &Config) -> Policy {
     }
 }
 
-/// How long a core that can evict nothing itself leaves others to it before it looks again.
+/// How long a shard with nothing to evict waits for other shards before it checks again.
 const OTHERS_EVICT: Duration = Duration::from_millis(1);
 
-/// What is left to do after a turn of eviction.
+/// The work that remains after one turn of eviction.
 enum Left {
     Nothing,
-    /// More to evict here.
+    /// This shard has more to evict.
     More,
-    /// Others have to, or the data is locked or may not change now.
+    /// Other shards must evict, or the data is locked or frozen.
     Others,
 }
 
-/// Evicts until memory is within the limit, some entries a turn, and nobody waits for memory any more.
+/// Evicts a few entries per turn until memory is within the limit and no client waits for memory.
 async fn evict_in_turns(core: Rc<Core<Shard>>) {
     loop {
         match core.with(|shard, io| shard.evict_turn(io)) {
@@ -70,35 +71,35 @@ async fn evict_in_turns(core: Rc<Core<Shard>>) {
     }
 }
 
-/// Eviction beside the commands.
+/// State of background eviction.
 #[derive(Default)]
 pub struct Eviction {
-    /// A task evicts down to the limit.
+    /// Whether the background eviction task is running.
     pub is_on: bool,
-    /// A command of this tick found memory above the limit.
+    /// Whether a command in this tick found memory above the limit.
     is_wanted: bool,
-    /// When `PerShard::evictable` was last told of this core; 0 while it holds a guess.
+    /// When this shard last updated `PerShard::evictable`; 0 while that holds a guess.
     told_ms: u64,
-    /// This thread's memory in use when it found the node's full.
+    /// This thread's memory use when it found the node's memory full.
     bytes_when_full: i64,
-    /// Those that wait for it. While there are any, it is on.
+    /// Clients waiting for eviction. The task runs while there are any.
     waiting: Vec<SocketId>,
-    /// The first and the latest of the samples in a row that found memory above the limit.
+    /// Times of the first and the latest consecutive samples that found memory above the limit.
     above_limit: Option<(Instant, Instant)>,
 }
 
 impl Shard {
-    /// Makes room for a command, or says why it must not run. Only called while `maxmemory` is set.
+    /// Evicts to make room for a command, or refuses it. Only called while `maxmemory` is set.
     ///
-    /// The core evicts from its own keys, and asks fuller cores to do so too, whose share shrinks with their next tick. The command is
-    /// refused only when no core has anything that could go and memory is still above the limit.
+    /// The shard evicts its own keys, and asks fuller shards to do the same in their next tick. The command is refused
+    /// only if memory is still above the limit and no shard has anything to evict.
     pub(in crate::shard) fn make_room(&mut self, id: CommandId) -> Result<(), Error> {
         self.make_room_for(self.commands.get(id).flags)
     }
 
-    /// The same for anything with these flags.
+    /// Evicts to make room for an operation with these command flags, or refuses it.
     pub(in crate::shard) fn make_room_for(&mut self, flags: Flags) -> Result<(), Error> {
-        // While clients are paused the data stands still, as in Redis.
+        // As in Redis, nothing is evicted while clients are paused.
         let has_room = !self.above_limit() || self.gates.paused || self.evict_for_command();
         match flags.has(Flags::DENYOOM) {
             true if !has_room => return Err(Error::OutOfMemory),
@@ -108,7 +109,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Whether memory is within the limit afterwards, or will be.
+    /// Evicts before a command. Returns whether memory is, or soon will be, within the limit.
     fn evict_for_command(&mut self) -> bool {
         if self.data.policy.kind == PolicyKind::NoEviction {
             return false;
@@ -122,7 +123,7 @@ impl Shard {
         if !self.can_shrink() {
             return false;
         }
-        // The rest goes beside the commands, of which the next ones may have to wait for that.
+        // The rest is evicted in the background, and later commands may have to wait for that.
         if !std::mem::replace(&mut self.gates.full, true) {
             self.data.eviction.bytes_when_full = memory::thread_bytes();
         }
@@ -130,23 +131,23 @@ impl Shard {
         true
     }
 
-    /// A core without evictable keys counts as having one from before the command that may create it until the end of the tick. Otherwise another core
-    /// could find the memory filled by that key, and refuse a write as nothing can go.
+    /// Makes a shard without evictable keys report one, from before a command that may create it until the end of the
+    /// tick. Otherwise another shard could find memory filled by that key, see nothing to evict, and refuse a write.
     fn expect_evictable(&mut self) {
         let evictable = &self.shared.of(self.id).evictable;
         if evictable.load(Ordering::Relaxed) > 0 {
             return;
         }
         let kind = self.data.policy.kind;
-        // Keys without a time to live must not let each other in.
+        // Under a volatile policy, writes of keys without a TTL must not admit each other through this guess.
         if kind != PolicyKind::NoEviction && !(kind.is_volatile() && self.above_limit()) {
             evictable.store(1, Ordering::Relaxed);
             self.data.eviction.told_ms = 0;
         }
     }
 
-    /// Whether a client's command has to wait until there is memory for it: then it is to be executed again later. Only called while memory was
-    /// found full.
+    /// Parks the client and returns true if its command must wait for eviction. The command is then retried later. Only
+    /// called while the `full` gate is on.
     #[cold]
     pub(in crate::shard) fn waits_for_memory(&mut self, client: &mut Client) -> bool {
         if !self.is_full() {
@@ -160,7 +161,8 @@ impl Shard {
         self.data.eviction.is_on
     }
 
-    /// Whether commands of other cores have used so much memory, since this one found it full, that the next one has to wait.
+    /// Returns whether the next remote command must wait, because remote commands have allocated too much since this
+    /// shard found memory full.
     #[cold]
     pub(in crate::shard) fn has_filled_memory(&mut self, next: CommandId) -> bool {
         let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
@@ -172,8 +174,8 @@ impl Shard {
         waits && self.data.eviction.is_on
     }
 
-    /// Whether memory is so far above the limit that whoever may need more waits, as less will be used soon. Not while clients are paused, when nothing
-    /// goes: who writes waits for the end of that, and nobody who reads has to wait behind them.
+    /// Returns whether memory is so far above the limit that allocating commands must wait for eviction. False during a
+    /// client pause: nothing is evicted then, writers already wait, and readers should not queue up after them.
     pub(in crate::shard) fn is_full(&mut self) -> bool {
         if self.gates.full {
             let limit = self.config.maxmemory as usize;
@@ -183,7 +185,8 @@ impl Shard {
         self.gates.full
     }
 
-    /// Whether this core keeps `maxmemory`: a replica leaves that to its primary, and the node's own files load whole.
+    /// Returns whether this shard enforces `maxmemory`. A replica normally leaves that to its primary, and the node's
+    /// own files are loaded in full.
     pub(in crate::shard) fn has_limit(&self) -> bool {
         self.config.maxmemory > 0
             && match self.role() {
@@ -193,20 +196,21 @@ impl Shard {
             }
     }
 
-    /// Bytes in use but for what waits for replicas, and what clients are being told of evicted keys: evicting would add to that.
+    /// Returns the bytes in use, excluding replica buffers and invalidations for evicted keys, which eviction would
+    /// only increase.
     fn counted_bytes(&self) -> usize {
         let uncounted = self.shared.uncounted_bytes.load(Ordering::Relaxed) + memory::uncounted_bytes();
         memory::used_bytes().saturating_sub(uncounted)
     }
 
-    /// Whether something has to be evicted. What is about to be freed needs no further eviction.
+    /// Returns whether eviction is needed. Memory awaiting lazy freeing counts as free.
     fn above_limit(&self) -> bool {
         self.gates.memory_limit
             && self.counted_bytes().saturating_sub(lazy_free::all_bytes()) > self.config.maxmemory as usize
     }
 
-    /// Counts the time above `maxmemory`, by samples, and returns how long memory has been above it now. The limit is the
-    /// node's, so only the first shard counts.
+    /// Accumulates the sampled time above `maxmemory`, and returns the length of the current period above it. The limit
+    /// is node-wide, so only the first shard counts.
     pub(in crate::shard) fn sample_time_above_limit(&mut self) -> Duration {
         let earlier = self.data.eviction.above_limit.take();
         if self.id != 0 || !self.above_limit() {
@@ -219,8 +223,8 @@ impl Shard {
         now - first
     }
 
-    /// Evicts from this core until memory is within the limit, or its share of so many entries is gone; how many went. Keys that somebody has locked
-    /// stay: a block that has written them is not in the log yet.
+    /// Evicts until memory is within the limit or this shard's share of `entries` is gone, and returns the number
+    /// evicted. Locked keys are skipped, because a MULTI block that wrote them is not logged yet.
     fn evict(&mut self, entries: usize) -> usize {
         if self.stands_still() {
             return 0;
@@ -229,9 +233,9 @@ impl Shard {
         let mut evicted = 0;
         while evicted < enough && self.above_limit() {
             let locks = self.transactions.locks();
-            let may_go =
+            let is_evictable =
                 |hash| locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);
-            if self.data.keyspace.evict_one(&self.data.policy, self.now_ms, may_go).is_none() {
+            if self.data.keyspace.evict_one(&self.data.policy, self.now_ms, is_evictable).is_none() {
                 break;
             }
             evicted += 1;
@@ -239,8 +243,8 @@ impl Shard {
         evicted
     }
 
-    /// How many entries this core evicts in one go: more, the more of all keys are its own, so that a skewed key space shrinks where it is
-    /// large. One at least, so that no core grows while memory is above the limit.
+    /// Scales `entries` by this shard's share of all evictable keys, so that a skewed keyspace shrinks where it is
+    /// largest. Returns at least 1, so that no shard grows while memory is above the limit.
     fn eviction_share(&self, entries: usize) -> usize {
         let count = |shard: usize| self.shared.of(shard).evictable.load(Ordering::Relaxed);
         let all: usize = (0..self.shards()).map(count).sum();
@@ -251,12 +255,12 @@ impl Shard {
         (entries * count(self.id) / even).max(1)
     }
 
-    /// Whether some core has a key that may go, or is about to free something.
+    /// Returns whether any shard has an evictable key or pending lazy frees.
     fn can_shrink(&self) -> bool {
         (0..self.shards()).any(|shard| self.shared.of(shard).evictable.load(Ordering::Relaxed) > 0)
     }
 
-    /// Starts to evict down to the limit, if memory is above it, also if no client sends a command.
+    /// Starts background eviction if memory is above the limit, even if no client sends a command.
     pub(in crate::shard) fn meet_limit(&mut self) {
         self.sample_time_above_limit();
         if self.data.policy.kind != PolicyKind::NoEviction && self.above_limit() {
@@ -274,7 +278,7 @@ impl Shard {
         }
     }
 
-    /// One bounded step towards the limit.
+    /// Runs one bounded step of background eviction.
     fn evict_turn(&mut self, io: &mut ShardIo) -> Left {
         let evicted = self.evict_aside(io);
         self.tell_evictable();
@@ -287,7 +291,7 @@ impl Shard {
             io.tick_again();
         }
         let wanted = self.data.policy.kind != PolicyKind::NoEviction && self.above_limit();
-        // Others may be the ones that have what is left.
+        // The remaining evictable keys may be on other shards.
         self.data.eviction.is_wanted |= wanted;
         self.data.eviction.is_on =
             self.gates.full || (wanted && (evicted > 0 || self.gates.locks || self.stands_still()));
@@ -298,7 +302,7 @@ impl Shard {
         }
     }
 
-    /// Evicts beside all commands, none of which is then the author of it.
+    /// Evicts outside any command, so the changes have no author.
     fn evict_aside(&mut self, io: &mut ShardIo) -> usize {
         if self.data.policy.kind == PolicyKind::NoEviction {
             return 0;
@@ -310,7 +314,7 @@ impl Shard {
         evicted
     }
 
-    /// Publishes how many keys and objects could go from this core, or are about to.
+    /// Publishes this shard's number of evictable keys plus objects awaiting lazy freeing.
     fn tell_evictable(&mut self) {
         self.data.eviction.told_ms = self.now_ms;
         let keys = match self.data.policy.kind {
@@ -320,8 +324,8 @@ impl Shard {
         self.shared.of(self.id).evictable.store(keys + self.waiting_to_be_freed(), Ordering::Relaxed);
     }
 
-    /// Ends a tick while `maxmemory` is set: tells the others what could go here, and, if memory was above the limit, asks fuller cores
-    /// to do their share.
+    /// Publishes this shard's evictable count and, if memory was above the limit, asks fuller shards to evict. Runs at
+    /// the end of each tick while `maxmemory` is set.
     pub(in crate::shard) fn share_eviction(&mut self, io: &mut ShardIo) {
         let wanted = std::mem::take(&mut self.data.eviction.is_wanted);
         if wanted || self.now_ms.abs_diff(self.data.eviction.told_ms) >= EVICTABLE_TOLD_MS {

@@ -1,12 +1,11 @@
-//! Replies that wait until the append-only file has on disk what they tell of (`appendfsync always`).
+//! Holds replies back until the writes they reveal are fsynced to the append-only file (`appendfsync always`).
 //!
-//! Guarantees
-//! - no client is told of a write, its own or another's, before that is on disk
-//! - a reply that tells of nothing newer than what is there does not wait, but for those of commands that look at more than their keys
-//! - while replies of a client wait, those behind them gather, and leave together
+//! Invariants
+//! - No client sees a write, its own or another's, before it is on disk.
+//! - A reply that reveals only durable data does not wait, unless its command reads more than its own keys.
+//! - While a client's replies wait, its later replies accumulate and are sent together.
 //!
-//! Which keys have unsaved writes is known by a part of their hashes, so that one key may be taken for another: then a reply waits for one sync too
-//! many.
+//! Keys with unsynced writes are tracked in buckets by hash. A collision makes a reply wait for one extra sync.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +19,7 @@ use crate::shard::{Shard, Shared};
 use crate::slots;
 use crate::transaction::locks::{Claims, Mode};
 
-/// Places for the last writes of keys: with some hundred writes that wait for a sync, fewer than one read in a hundred is taken for one of them.
+/// Number of hash buckets for recent writes. With a few hundred writes awaiting a sync, fewer than 1% of reads collide.
 const PLACES: usize = 1 << 15;
 
 impl Shared {
@@ -28,12 +27,13 @@ impl Shared {
         self.on_disk.load(Ordering::SeqCst)
     }
 
-    /// The core is told when there is more on disk. Whoever says so looks once more at what there is.
+    /// Requests a notification for `shard` when more data is on disk. The caller must then recheck the durable
+    /// position.
     fn awaits_disk(&self, shard: usize) {
         self.of(shard).awaits_disk.store(true, Ordering::SeqCst);
     }
 
-    /// Everything below that number is on disk; which of so many shards are to be told.
+    /// Records that every batch numbered below `below` is on disk. Returns the shards to notify.
     pub fn set_on_disk(&self, below: u64, shards: usize) -> impl Iterator<Item = usize> {
         self.on_disk.store(below, Ordering::SeqCst);
         let waits = |awaits: &AtomicBool| awaits.load(Ordering::SeqCst) && awaits.swap(false, Ordering::SeqCst);
@@ -41,29 +41,29 @@ impl Shared {
     }
 }
 
-/// What this core knows of writes that are not on disk. Its own batches are counted from 1.
+/// This shard's record of writes that are not on disk yet. Local batches are counted from 1.
 #[derive(Default)]
 pub struct Unsaved {
-    /// For each place the own batch with the last write of a key that has it.
+    /// For each bucket, the local batch with the last write to one of its keys.
     written: Vec<u64>,
-    /// The last own batch with a write that may concern any key.
+    /// The last local batch with a write that may affect any key.
     anything: u64,
-    /// The number behind the last write of another core to keys of this one.
+    /// The global batch number that follows the last write by another shard to this shard's keys.
     elsewhere: u64,
-    /// Own batches that are on disk, and the numbers of those that are closed and are not.
+    /// Count of local batches on disk. `closed` holds the global numbers of those that are closed but not on disk yet.
     saved: u64,
     closed: VecDeque<u64>,
-    /// Clients whose replies wait, and below which number everything has to be on disk for them.
+    /// Clients whose replies wait, each with the batch number below which everything must be on disk.
     waiting: VecDeque<(u64, SocketId)>,
 }
 
 impl Unsaved {
-    /// The own batch that is open.
+    /// Returns the index of the open local batch.
     fn open(&self) -> u64 {
         self.saved + self.closed.len() as u64 + 1
     }
 
-    /// The last own batch with a write of a key that has this place.
+    /// Returns the bucket for a key hash.
     fn last(&mut self, hash: u64) -> &mut u64 {
         if self.written.is_empty() {
             self.written.resize(PLACES, 0);
@@ -71,7 +71,7 @@ impl Unsaved {
         &mut self.written[(hash >> 16) as usize % PLACES]
     }
 
-    /// Everything below this number is on disk.
+    /// Marks the batches numbered below `below` as on disk.
     fn advance(&mut self, below: u64) {
         while self.closed.front().is_some_and(|number| *number < below) {
             self.closed.pop_front();
@@ -85,20 +85,20 @@ impl Unsaved {
 }
 
 impl Shard {
-    /// A command has run over keys: whether its reply tells of what is not on disk.
+    /// Records a finished command's writes, and returns whether its reply reveals data that is not on disk.
     #[inline(never)]
     pub(in crate::shard) fn tells_of_unsaved(&mut self, call: &Call, args: &Args<'_>, changed: bool) -> bool {
         let below = self.shared.on_disk_below();
         let (unsaved, keyspace) = (&mut self.data.unsaved, &self.data.keyspace);
         unsaved.advance(below);
         let (open, saved) = (unsaved.open(), unsaved.saved);
-        let mut tells = changed || unsaved.elsewhere > below || unsaved.anything > saved;
+        let mut needs_fsync = changed || unsaved.elsewhere > below || unsaved.anything > saved;
         let mut look = |hash: u64| {
             let last = unsaved.last(hash);
             if changed {
                 *last = open;
             }
-            tells |= *last > saved;
+            needs_fsync |= *last > saved;
         };
         let hash_of = |index: usize| {
             let key = args.get(index);
@@ -107,22 +107,22 @@ impl Shard {
         match self.dispatch.route(call.id) {
             Route::One(index) => look(call.hash.map_or_else(|| hash_of(index.into()), |hash| hash.hash)),
             Route::Many | Route::Blocking => {
-                // What names no keys has failed, and tells of none.
+                // If the keys cannot be extracted, the command failed and revealed nothing.
                 let _ = keys::for_each_key(self.commands.get(call.id), args, |index| look(hash_of(index)));
             }
-            Route::Keyless => tells = self.commands.get(call.id).tells_of_data(),
+            Route::Keyless => needs_fsync = self.commands.get(call.id).tells_of_data(),
         }
-        tells
+        needs_fsync
     }
 
-    /// Something was written that may concern any key of this core.
+    /// Records a write that may affect any key of this shard.
     pub(in crate::shard) fn note_unsaved(&mut self) {
         if self.gates.unsaved {
             self.data.unsaved.anything = self.data.unsaved.open();
         }
     }
 
-    /// Whether keys that are lent to another core may have writes that are not on disk.
+    /// Returns whether keys lent to another shard may have writes that are not on disk.
     pub(in crate::shard) fn lends_unsaved(&mut self, claims: &Claims) -> bool {
         let (below, unsaved) = (self.shared.on_disk_below(), &mut self.data.unsaved);
         unsaved.advance(below);
@@ -132,7 +132,7 @@ impl Shard {
             || claims.keys().iter().any(|(key, _)| *unsaved.last(key.hash) > saved)
     }
 
-    /// Keys have come back from another core.
+    /// Records that keys lent for writing have been returned by another shard.
     pub(in crate::shard) fn note_returned(&mut self, claims: &Claims) {
         let mut modes = claims.keys().iter().map(|(_, mode)| *mode).chain(claims.whole());
         if self.gates.unsaved && modes.any(|mode| mode == Mode::Exclusive) {
@@ -140,21 +140,21 @@ impl Shard {
         }
     }
 
-    /// Another core has written keys that are here now, in a batch that has its number.
+    /// Records that another shard wrote keys that are here now, in a batch that is already numbered.
     pub(in crate::shard) fn note_written_elsewhere(&mut self) {
         if self.gates.unsaved {
             self.data.unsaved.elsewhere = self.shared.sequencer.next();
         }
     }
 
-    /// A batch of this core was closed.
+    /// Records that a batch of this shard was closed.
     pub(super) fn note_closed(&mut self, number: u64) {
         if self.gates.unsaved {
             self.data.unsaved.closed.push_back(number);
         }
     }
 
-    /// Takes what a client may be sent now.
+    /// Takes the output that may be sent to a client now.
     pub(in crate::shard) fn take_saved_output(&mut self, client: &mut Client) -> Option<Out> {
         let (output, shared) = (&mut client.output, &self.shared);
         if let Some(unsaved) = &output.unsaved {
@@ -165,7 +165,7 @@ impl Shard {
         if !std::mem::take(&mut output.tells_of_unsaved) {
             return Some(out);
         }
-        // All batches that it can tell of are closed, on whatever core.
+        // Every batch that the output can reveal is already closed, on any shard.
         let number = self.shared.sequencer.next();
         shared.awaits_disk(self.id);
         if number <= shared.on_disk_below() {
@@ -176,7 +176,7 @@ impl Shard {
         None
     }
 
-    /// More is on disk: those who have waited for that get their replies.
+    /// Releases the replies whose writes have reached the disk.
     pub(in crate::shard) fn release_saved(&mut self) {
         loop {
             let below = self.shared.on_disk_below();

@@ -1,9 +1,9 @@
-//! A snapshot from a primary, on the core whose keys it brings.
+//! Loads a snapshot from a primary into the shard that owns its keys.
 //!
-//! It goes into a data set of its own ([`Incoming`](crate::keyspace::Incoming)), which takes the place of the one in use at one moment on all cores. Until then
-//! that one is served, or is empty, as whoever loads decides.
+//! The keys go into a separate data set ([`Incoming`](crate::keyspace::Incoming)), which replaces the live one on all
+//! shards at the same moment. Until then the live one is either served or empty, as the caller decides.
 //!
-//! Each data set has an identifier, so that what belongs to one that was given up is told from the next.
+//! Each data set has an id, so that leftovers of an aborted load are not mixed into the next one.
 
 use std::time::{Duration, Instant};
 
@@ -21,23 +21,23 @@ use crate::shard::role::{Loading, Role};
 use crate::shard::{Shard, ShardIo};
 use crate::types::{Encodings, Object};
 
-/// Records whose memory is asked for at once.
+/// Number of records whose memory is prefetched together.
 const AT_ONCE: usize = 16;
 
-/// Scratch memory for frames is not kept beyond this.
+/// Largest frame scratch buffer that is kept for reuse.
 const KEEP_BYTES: usize = 1 << 20;
 
-/// The core that compiles and installs the functions of a snapshot.
+/// The shard that compiles and installs a snapshot's functions.
 pub const LIBRARIES_SHARD: usize = 0;
 
-/// A part of a snapshot, for one core.
+/// The part of a snapshot that goes to one shard.
 #[derive(Debug)]
 pub enum Parcel {
-    /// Records of keys that belong there.
+    /// Records of that shard's keys.
     Records { database: u16, bytes: Vec<u8>, offset: u64 },
-    /// All keys of it belong there.
+    /// A frame whose keys all belong to that shard.
     Frame(Box<Frame>),
-    /// The code of all libraries of functions.
+    /// The source code of all function libraries.
     Libraries(Vec<Vec<u8>>),
 }
 
@@ -59,15 +59,15 @@ impl Parcel {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadError {
     Damaged(rdb::Error),
-    /// A library of functions does not load.
+    /// A function library failed to load.
     Library(Error),
-    /// The key is there already.
+    /// The key already exists.
     Duplicate {
         offset: u64,
         database: u16,
         key: Vec<u8>,
     },
-    /// The key belongs to another core, or the database does not exist: whoever wrote the frame's header has lied.
+    /// The key belongs to another shard, or the database does not exist: the frame header is wrong.
     Misplaced {
         offset: u64,
     },
@@ -99,24 +99,24 @@ impl From<rdb::Error> for LoadError {
 
 /// A data set that is being loaded.
 pub struct Load {
-    /// Which.
+    /// Identifies this load.
     id: u64,
     incoming: Incoming,
     libraries: Libraries,
-    /// For what frames hold.
+    /// Buffer for decoding frames.
     scratch: Vec<u8>,
-    /// When the parcels so far count as loaded, with `key-load-delay`.
+    /// When the parcels received so far count as loaded, under `key-load-delay`.
     delayed_until: Instant,
 }
 
 impl Shard {
-    /// Keys of all databases.
+    /// Returns the number of keys in all databases.
     pub fn key_count(&self) -> usize {
         (0..self.data.keyspace.databases()).map(|database| self.data.keyspace.len(database)).sum()
     }
 
-    /// Begins to load a data set; one that was being loaded is dropped. `flush`: the data in use go now. The caller holds all locks and does this on all
-    /// cores.
+    /// Starts loading a data set, dropping any load in progress. With `flush`, the live data is deleted now. The caller
+    /// holds all locks and calls this on every shard.
     pub fn begin_loading(&mut self, io: &mut ShardIo, id: u64, loading: Loading, flush: bool) {
         self.drop_load();
         self.data.load = Some(Box::new(Load {
@@ -135,7 +135,7 @@ impl Shard {
         self.set_loading(loading);
     }
 
-    /// Loads a parcel, and reports that to the replication executor.
+    /// Loads a parcel and reports the result to the control executor.
     pub(in crate::shard) fn on_parcel(&mut self, io: &mut ShardIo, id: u64, parcel: &Parcel) {
         let loaded = self.load(id, parcel).map_err(|error| error.to_string());
         let delay =
@@ -155,7 +155,7 @@ impl Shard {
         }
     }
 
-    /// Takes in a part of a data set, all of keys of this core; how many. Parts of another one than that which is being loaded are dropped.
+    /// Inserts a parcel of this shard's keys and returns their number. Parcels of any other load are dropped.
     pub fn load(&mut self, id: u64, parcel: &Parcel) -> Result<u64, LoadError> {
         let Some(load) = self.data.load.as_mut().filter(|load| load.id == id) else { return Ok(0) };
         let max_string_bytes = MAX_STRING_BYTES;
@@ -188,7 +188,7 @@ impl Shard {
         }
     }
 
-    /// The loaded data set takes the place of the one in use. The caller holds all locks and does this on all cores.
+    /// Replaces the live data set with the loaded one. The caller holds all locks and calls this on every shard.
     pub fn finish_loading(&mut self, io: &mut ShardIo, id: u64) {
         let Some(load) = self.data.load.take_if(|load| load.id == id) else { return };
         let garbage = self.data.keyspace.adopt(load.incoming);
@@ -199,11 +199,11 @@ impl Shard {
         for database in 0..self.data.keyspace.databases() {
             self.database_changed(database);
         }
-        // Of the node's own files more is to come.
+        // When restoring from the node's own files, more data follows.
         self.set_loading(if self.role() == Role::Restoring { Loading::Blocking } else { Loading::No });
     }
 
-    /// Nothing comes of a data set: what was loaded of it is dropped. The data in use stay.
+    /// Drops a partly loaded data set. The live data stays.
     pub fn abort_loading(&mut self, id: u64) {
         if self.data.load.as_ref().is_some_and(|load| load.id == id) {
             self.drop_load();
@@ -223,17 +223,17 @@ impl Shard {
         }
     }
 
-    /// Every key may be another now: whoever watches or has read one is told. `moment` is another one each time.
+    /// Reports every key as changed to WATCH and tracking clients. `moment` must be unique per call.
     fn all_changed(&mut self, io: &mut ShardIo, moment: u64) {
         for database in 0..self.data.keyspace.databases() {
             self.transactions.note_all_modified(database);
         }
-        // The replication executor stands for whoever begins a flush.
+        // The control executor stands in as the flush's coordinator.
         self.tell_flush(io, (REPLICATION, moment));
     }
 }
 
-/// What holds for a run of records.
+/// Parameters shared by a run of records.
 struct Run<'a> {
     database: u16,
     offset: u64,
@@ -249,7 +249,7 @@ impl Run<'_> {
     }
 }
 
-/// Takes records in, some at a time, so that their waits for memory overlap.
+/// Inserts records in small groups, so that their cache misses overlap.
 fn insert_all<'a>(
     incoming: &mut Incoming,
     run: &Run<'_>,
@@ -308,7 +308,7 @@ fn insert(incoming: &mut Incoming, run: &Run<'_>, record: &Record<'_>, hash: Key
     } else {
         let value = match record.decode(run.max_string_bytes, run.encodings) {
             Ok(value) => value,
-            // As in Redis, such a key is left out.
+            // As in Redis, an empty collection is skipped.
             Err(Reason::Empty) => return Ok(()),
             Err(reason) => return Err(run.damaged(reason)),
         };

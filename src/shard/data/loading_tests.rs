@@ -115,7 +115,7 @@ fn what_does_not_belong_here_is_refused() {
     }
 }
 
-/// A snapshot, through frames, into another keyspace.
+/// Copies a keyspace by way of a snapshot in frames.
 fn copy_by_frames(space: &mut Keyspace) -> Keyspace {
     let policy = Policy::default();
     let mut encoder = FrameEncoder::new();

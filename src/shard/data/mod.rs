@@ -1,6 +1,8 @@
-//! One core's data at work: commands over its keys, the log of their writes, and what goes on beside them: expiry, eviction, snapshots, loading.
+//! One shard's data: runs commands on its keys, logs their writes, and handles expiry, eviction, snapshots and loading.
 //!
-//! Guarantee: a command touches only keys of this core and those that were checked out for it, and what it changes is in the log when it returns.
+//! Invariants
+//! - A command touches only this shard's keys and the keys checked out for it.
+//! - A command's changes are in the log when it returns.
 
 pub mod eviction;
 pub mod fsync_gate;
@@ -29,22 +31,22 @@ use crate::types::{Encodings, hash, list, set, stream, zset};
 
 pub struct Data {
     pub keyspace: Keyspace,
-    /// Entries of other cores, while commands run here that name them.
+    /// Entries borrowed from other shards while commands that name them run here.
     borrowed: Option<Box<Keyspace>>,
     pub log: Log,
-    /// Whom the log is on for: replicas and files, and slots on their way to another node.
+    /// Whether replicas or files need the log. `logs_for_export` says whether a slot migration does.
     pub logs_for_stream: bool,
     pub logs_for_export: bool,
     pub importing: Importing,
-    /// Changes to the data, as INFO's `rdb_changes_since_last_save`.
+    /// Number of changes to the data, for INFO's `rdb_changes_since_last_save`.
     pub changes: u64,
-    /// What the running command tells replicas in place of itself.
+    /// The commands that the running command propagates in place of itself.
     propagation: Propagation,
-    /// What the running command waits for.
+    /// The keys that the running command blocks on.
     pub blocking: Blocking,
-    /// Whether a script has called it.
+    /// Whether a script called the running command.
     pub in_script: bool,
-    /// That script has said `redis.set_repl(redis.REPL_NONE)`.
+    /// Whether the running script called `redis.set_repl(redis.REPL_NONE)`.
     pub is_unlogged: bool,
 
     // From the configuration
@@ -53,7 +55,7 @@ pub struct Data {
     compression: Compression,
     max_bulk_bytes: u64,
 
-    // Beside commands
+    // Background work
     pub unsaved: fsync_gate::Unsaved,
     pub snapshots: snapshot::Snapshots,
     load: Option<Box<loading::Load>>,
@@ -96,7 +98,7 @@ impl Data {
         self.max_bulk_bytes = config.max_bulk_bytes();
     }
 
-    /// Calls a command's function and logs what it wrote. Returns how it went, and whether it changed data.
+    /// Calls a command's handler and logs its writes. Returns its outcome and whether it changed data.
     #[inline(always)]
     pub(super) fn run(
         &mut self,
@@ -142,7 +144,8 @@ impl Data {
         (outcome, changed)
     }
 
-    /// A command has touched keys that it had not claimed. What it did to them is gone already, and nobody is told of the rest.
+    /// Fails a command that touched keys it had not locked. Its changes to them are already undone, and its other
+    /// changes are not propagated.
     #[cold]
     fn went_astray(&mut self, args: &Args<'_>) -> Error {
         error!("'{}' was stopped, as it touched keys that are not locked for it", args.get(0).escape_ascii());
@@ -150,7 +153,7 @@ impl Data {
         Error::text("ERR internal error: the command touched keys that are not locked for it")
     }
 
-    /// The keys of a database. `visiting`: with those that are borrowed from other cores.
+    /// Returns a view of a database's keys, including borrowed keys if `visiting`.
     pub fn view(&mut self, database: usize, now_ms: u64, visiting: bool) -> KeyView<'_> {
         let keys = self.keyspace.view(database, now_ms, &self.policy);
         match &mut self.borrowed {
@@ -159,22 +162,22 @@ impl Data {
         }
     }
 
-    /// Where entries of other cores are while they are checked out.
+    /// Returns the keyspace that holds entries checked out from other shards.
     pub fn borrowed(&mut self) -> &mut Keyspace {
         self.borrowed.get_or_insert_with(|| Box::new(self.keyspace.new_for_borrowed()))
     }
 
-    /// The keyspace that has the keys of a slot, as far as they are at hand.
+    /// Returns the keyspace that holds a slot's keys here: the shard's own, or the borrowed one.
     pub fn keyspace_with(&mut self, slot: u16) -> &mut Keyspace {
         if self.keyspace.slots().contains(slot) { &mut self.keyspace } else { self.borrowed() }
     }
 
-    /// The notes of what was done to borrowed keys, if there are any.
+    /// Takes the change records of borrowed keys, if there are any.
     pub fn take_borrowed_changes(&mut self) -> Option<Changes> {
         self.borrowed.as_mut().filter(|borrowed| !borrowed.changes.is_empty()).map(|borrowed| borrowed.changes.take())
     }
 
-    /// Hits and misses on borrowed keys count as this core's.
+    /// Adds hits and misses on borrowed keys to this shard's statistics.
     pub fn absorb_borrowed_stats(&mut self) {
         if let Some(borrowed) = &mut self.borrowed {
             self.keyspace.absorb_stats(borrowed);
@@ -186,13 +189,13 @@ impl Data {
     }
 }
 
-/// The most elements of a compact collection, and the most bytes of them together, whatever the directives say: Redis has the latter, too, and an
-/// entry has 32 bits for them.
+/// Upper bounds on the element count and total bytes of a compact collection, regardless of the directives. Redis has
+/// the same byte limit, and an entry stores the size in 32 bits.
 const MAX_COMPACT_ELEMENTS: usize = u16::MAX as usize;
 
 const MAX_COMPACT_BYTES: usize = 1 << 30;
 
-/// The limits of compact forms, of a configuration.
+/// Returns the configured limits of the compact encodings.
 fn encodings(config: &Config) -> Encodings {
     let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
     let compact = |elements: u64, bytes_each: u64| {

@@ -1,11 +1,12 @@
-//! Keys that clients of a writable replica have written and that expire, on the core that owns them.
+//! Expiry of keys that clients wrote on a writable replica, on the shard that owns them.
 //!
-//! A replica leaves it to its primary to remove what has expired. Of these keys the primary may know nothing, so the replica removes them itself, as Redis
-//! does. It tells nobody: what goes on to its own replicas is the primary's stream and nothing else.
+//! A replica normally leaves expiry to its primary. The primary may not know these keys, so the replica removes them
+//! itself, as Redis does. The removals are not propagated: sub-replicas receive only the primary's stream.
 //!
 //! Invariants
-//! - a key goes only at the time that it had after a client's write: what the primary has given another time since is the primary's to remove
-//! - there are none on a primary, and none of a data set that has been replaced, or emptied
+//! - A key is removed only at the deadline that it had after a client's write. If the primary changes the deadline, the
+//!   primary removes the key.
+//! - No keys are tracked on a primary, or for a data set that was replaced or flushed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,14 +19,14 @@ use crate::transaction::checkout::{for_each_claim, lock_key};
 use crate::transaction::locks::Mode;
 use crate::transaction::waiters::Name;
 
-/// Keys that have got another core, and their times.
+/// Keys that moved to another shard, with their deadlines.
 pub type MovedExpiries = Vec<(Name, u64)>;
 
 #[derive(Default)]
 pub struct OwnExpiries {
     times: BTreeMap<Name, u64>,
     by_time: BTreeSet<(u64, Name)>,
-    /// What owners are yet to be told of their keys.
+    /// Deadline updates not yet sent to the shards that own the keys.
     untold: Vec<(Name, Option<u64>)>,
 }
 
@@ -44,7 +45,8 @@ impl OwnExpiries {
         }
     }
 
-    /// Databases were emptied or exchanged. `place`: where the keys of each are now, if they are still there.
+    /// Updates the keys after databases were flushed or swapped. `place` maps each database to its new index, or to
+    /// `None` if it was flushed.
     pub fn move_databases(&mut self, place: impl Fn(usize) -> Option<usize>) {
         self.by_time.clear();
         for (name, at_ms) in std::mem::take(&mut self.times) {
@@ -54,37 +56,37 @@ impl OwnExpiries {
         }
     }
 
-    /// The keys in these slots, with their times.
+    /// Returns the keys in these slots, with their deadlines.
     pub fn in_slots(&self, slots: &Range<u16>) -> impl Iterator<Item = (Name, u64)> {
         let first = |slot| Name { slot, db: 0, hash: 0 };
         self.times.range(first(slots.start)..first(slots.end)).map(|(name, at_ms)| (*name, *at_ms))
     }
 
-    /// Takes them out.
+    /// Removes and returns the keys in these slots.
     pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedExpiries {
         let taken: MovedExpiries = self.in_slots(slots).collect();
         taken.iter().for_each(|(name, _)| self.note(*name, None));
         taken
     }
 
-    /// Takes in keys that were another core's.
+    /// Adds keys that moved here from another shard.
     pub fn take_in(&mut self, keys: MovedExpiries) {
         keys.into_iter().for_each(|(name, at_ms)| self.note(name, Some(at_ms)));
     }
 
-    /// Whether all owners know of their keys.
+    /// Returns whether all deadline updates have been sent.
     pub fn are_told(&self) -> bool {
         self.untold.is_empty()
     }
 
-    /// The first whose time has passed.
+    /// Returns the first key whose deadline has passed.
     fn first_due(&self, now_ms: u64) -> Option<(u64, Name)> {
         self.by_time.first().copied().filter(|(at_ms, _)| *at_ms < now_ms)
     }
 }
 
 impl Shard {
-    /// A client has written on this replica: what became of the expiry of its keys.
+    /// Records the deadlines of the keys that a client has just written on this replica.
     #[cold]
     pub(in crate::shard) fn note_own_expiries(&mut self, call: &Call, args: &Args<'_>) {
         for_each_claim(self.commands.get(call.id), args, call.database, |db, key, changes| {
@@ -97,7 +99,7 @@ impl Shard {
         });
     }
 
-    /// The owners of those keys are told.
+    /// Sends the recorded deadlines to the shards that own the keys.
     pub(in crate::shard) fn tell_own_expiries(&mut self, io: &mut ShardIo) {
         for (name, at_ms) in std::mem::take(&mut self.data.own_expiries.untold) {
             self.notify(io, self.slots.core_of(name.slot), Notice::OwnExpiry { name, at_ms });
@@ -108,7 +110,7 @@ impl Shard {
         self.data.own_expiries.note(name, at_ms);
     }
 
-    /// Removes some of them whose time has passed; whether there may be more.
+    /// Removes up to `most` expired keys. Returns whether there may be more.
     pub(super) fn expire_own(&mut self, io: &mut ShardIo, now_ms: u64, most: usize) -> bool {
         for _ in 0..most {
             let Some((at_ms, name)) = self.data.own_expiries.first_due(now_ms) else { return false };

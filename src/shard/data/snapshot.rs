@@ -1,15 +1,16 @@
-//! This core's part of a snapshot, on its way to the replication executor.
+//! Produces this shard's part of a snapshot and streams it to the control executor.
 //!
-//! A task of its own writes segments down and sends chunks, a bounded piece of work between two ticks. While commands come in it rests between its
-//! turns, so that they and the rest of the machine (which has the snapshot to send, perhaps to load) keep most of the time. What writers are ahead
-//! of it with waits in the keyspace.
+//! A dedicated task serialises segments and sends chunks, with a bounded amount of work between two ticks. While
+//! commands arrive, it sleeps between turns, leaving most of the time to them and to the threads that send or load the
+//! snapshot. Records that writers force out ahead of the task are queued in the keyspace.
 //!
 //! Invariants
-//! - bytes that were sent and are not granted back are less than [`CREDIT_BYTES`] and one chunk
-//! - while more than [`BACKLOG_BYTES`](crate::keyspace::BACKLOG_BYTES) wait to be sent, writers wait with them; but only as long as the consumer
-//!   takes something now and then ([`PATIENCE_MS`]). If it does not, they go on, and the snapshot is given up when its share of the output limit for replicas is reached
-//! - the last message of a snapshot says so; of one that was given up or aborted none does
-//! - identifiers of snapshots rise: one that was aborted before it began never begins
+//! - Unacknowledged bytes stay below [`CREDIT_BYTES`] plus one chunk.
+//! - Writers wait while more than [`BACKLOG_BYTES`](crate::keyspace::BACKLOG_BYTES) are queued, but only as long as the
+//!   consumer makes progress ([`CONSUMER_STALL_MS`]). Otherwise they resume, and the snapshot is abandoned when it
+//!   reaches its share of the replica output limit.
+//! - The last chunk of a complete snapshot is marked as last. An abandoned or aborted snapshot has no such chunk.
+//! - Snapshot ids increase. A snapshot that is aborted before it starts never starts.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -27,52 +28,53 @@ use crate::shard::control::Control;
 use crate::shard::{Message, Shard, ShardIo};
 use crate::snapshot::{Chunk, SnapshotFormat};
 
-/// Bytes of chunks that may be on their way to the consumer, or with it.
+/// Maximum chunk bytes in flight to, or held by, the consumer.
 pub const CREDIT_BYTES: usize = 1 << 20;
 
-/// Bytes of records that one turn writes down: some tens of microseconds.
+/// Record bytes serialised per turn: some tens of microseconds of work.
 const TURN_BYTES: usize = 16 << 10;
 
-/// While commands run, the snapshot rests for so many times as long as a turn has taken: it gets an eighth of the time.
+/// Sleep between turns while commands run, as a multiple of the turn's duration. The snapshot gets an eighth of the
+/// time.
 const REST_TURNS: u32 = 7;
 
-/// After so long without a command there is nobody to rest for. Clients that share a processor with the snapshot's reader or other nodes may not get
-/// to ask anything for some milliseconds.
+/// Time without a command after which the snapshot stops sleeping. Clients that share a CPU with the snapshot's reader
+/// or other nodes may not be scheduled for some milliseconds.
 const IDLE: Duration = Duration::from_millis(10);
 
-/// The longest rest: a turn may have taken long only because another thread had the processor.
+/// The longest sleep. A turn may have been slow only because the thread was preempted.
 const MAX_REST: Duration = Duration::from_millis(1);
 
-/// From so many bytes that wait to be sent on it does not rest: writers are ahead of it.
+/// Queued bytes at which the snapshot stops sleeping, because writers are outrunning it.
 const RESTLESS_BYTES: usize = BACKLOG_BYTES / 4;
 
-/// How long writers wait for a consumer that takes nothing.
+/// How long writers wait for a consumer that makes no progress.
 const PATIENCE_MS: u64 = 300;
 
-/// Sending the snapshot that runs.
+/// State of the snapshot being sent.
 struct Sending {
     id: u64,
     encoder: Option<FrameEncoder>,
-    /// Bytes sent and not granted back.
+    /// Bytes sent but not yet acknowledged.
     unacknowledged: usize,
     started_ms: u64,
-    /// Keys at the cut.
+    /// Number of keys at the cut.
     keys: u64,
-    /// When the consumer last took something.
+    /// When the consumer last granted credit.
     granted_ms: u64,
-    /// The task, while it waits for credit.
+    /// Wakes the task, if it is waiting for credit.
     waiting: Option<Sender<()>>,
-    /// What the counters have of it.
+    /// The statistics already added to the shard's counters.
     counted: SnapshotStats,
 }
 
-/// What this core knows of snapshots.
+/// Per-shard snapshot state.
 #[derive(Default)]
 pub struct Snapshots {
     sending: Option<Sending>,
-    /// No snapshot up to this one is wanted.
+    /// Snapshots with ids up to this one are aborted.
     pub aborted: Option<u64>,
-    /// How long the last one took that was sent whole.
+    /// Duration of the last complete snapshot.
     last_took_ms: Option<u64>,
 }
 
@@ -82,13 +84,13 @@ impl Snapshots {
     }
 }
 
-/// What becomes of the task after a turn.
+/// When the snapshot task runs next.
 enum Turn {
     /// In the next tick.
     Again,
-    /// When clients have had their share of the time.
+    /// After clients have had their share of the time.
     AfterRest,
-    /// `rdb-key-save-delay`.
+    /// After `rdb-key-save-delay`.
     After(Duration),
     Wait(Receiver<()>),
     Over,
@@ -108,10 +110,10 @@ async fn send(core: Rc<Core<Shard>>, id: u64) {
 }
 
 impl Shard {
-    /// Makes this moment the cut of a snapshot, and begins to send what was there. The caller holds all locks.
+    /// Starts sending a snapshot of the data as of this moment (the cut). The caller holds all locks.
     pub fn begin_snapshot(&mut self, id: u64, format: SnapshotFormat) {
         let Some((core, tasks)) = self.executor() else {
-            return; // the executor is ending
+            return; // the executor is stopping
         };
         if self.data.snapshots.aborted.is_some_and(|aborted| id <= aborted) {
             return;
@@ -135,11 +137,11 @@ impl Shard {
         tasks.spawn(send(core, id));
     }
 
-    /// The consumer has taken so many bytes of a snapshot.
+    /// Returns `bytes` of credit to a snapshot after the consumer has processed them.
     pub fn grant_snapshot(&mut self, id: u64, bytes: usize) {
         let now_ms = self.now_ms;
         let Some(sending) = self.data.snapshots.sending.as_mut().filter(|sending| sending.id == id) else {
-            return; // sent, or aborted
+            return; // already complete, or aborted
         };
         debug_assert!(bytes <= sending.unacknowledged);
         sending.unacknowledged = sending.unacknowledged.saturating_sub(bytes);
@@ -151,7 +153,7 @@ impl Shard {
         }
     }
 
-    /// Nobody wants a snapshot any more, whether it has begun or not.
+    /// Aborts a snapshot, whether or not it has started.
     pub fn abort_snapshot(&mut self, id: u64) {
         self.data.snapshots.aborted = self.data.snapshots.aborted.max(Some(id));
         if self.data.snapshots.sending.as_ref().is_some_and(|sending| sending.id <= id) {
@@ -159,7 +161,7 @@ impl Shard {
         }
     }
 
-    /// One bounded piece of work for the snapshot.
+    /// Runs one bounded step of the snapshot.
     fn snapshot_turn(&mut self, io: &mut ShardIo, id: u64) -> Turn {
         let Some(sending) = self.data.snapshots.sending.as_mut().filter(|sending| sending.id == id) else {
             return Turn::Over;
@@ -190,13 +192,13 @@ impl Shard {
         self.send_chunk(io, chunk);
         self.count_snapshot();
         if self.gates.behind {
-            // Writers may go on.
+            // Throttled writers may be able to resume.
             io.tick_again();
         }
         if delay.is_zero() { self.next_turn() } else { Turn::After(delay) }
     }
 
-    /// When the snapshot goes on.
+    /// Decides whether the snapshot sleeps before its next turn.
     fn next_turn(&mut self) -> Turn {
         let is_ahead = self.data.keyspace.queued_bytes() < RESTLESS_BYTES && !self.gates.behind;
         let idle = self.metrics.idle_nanoseconds();
@@ -220,7 +222,7 @@ impl Shard {
         io.post(REPLICATION, Message::Chunk(Box::new(chunk)));
     }
 
-    /// Forgets the snapshot that runs, if one does.
+    /// Drops the running snapshot, if any.
     fn end_snapshot(&mut self) {
         self.count_snapshot();
         if self.data.snapshots.sending.take().is_some() {
@@ -229,7 +231,7 @@ impl Shard {
         }
     }
 
-    /// Adds to the counters what the snapshot has done since the last time.
+    /// Adds the snapshot's progress since the last call to the counters.
     fn count_snapshot(&mut self) {
         let Some(sending) = &mut self.data.snapshots.sending else { return };
         let now = self.data.keyspace.snapshot_stats();
@@ -240,7 +242,8 @@ impl Shard {
         counters.snapshot_bytes += now.bytes - before.bytes;
     }
 
-    /// At the end of a tick while a snapshot runs: whether writers are too far ahead of it.
+    /// Throttles writers, or abandons the snapshot, if its queue is too long. Runs at the end of each tick during a
+    /// snapshot.
     pub(in crate::shard) fn tend_snapshot(&mut self, io: &mut ShardIo) {
         if !self.data.keyspace.snapshot_backlogged() {
             return;
@@ -254,14 +257,14 @@ impl Shard {
         }
     }
 
-    /// Whether writers that were held back have to wait on for the snapshot.
+    /// Returns whether throttled writers must keep waiting for the snapshot.
     pub(super) fn snapshot_holds_writers(&self) -> bool {
         let Some(sending) = &self.data.snapshots.sending else { return false };
         let patient = self.now_ms.saturating_sub(sending.granted_ms) < PATIENCE_MS;
         patient && self.data.keyspace.queued_bytes() >= BACKLOG_BYTES - BACKLOG_BYTES / 8
     }
 
-    /// How far the snapshot is that runs.
+    /// Returns the progress of the running snapshot.
     pub(in crate::shard) fn snapshot_info(&self) -> Option<SnapshotInfo> {
         let sending = self.data.snapshots.sending.as_ref()?;
         let running_s = self.now_ms.saturating_sub(sending.started_ms) / 1000;
@@ -277,17 +280,18 @@ impl Shard {
         let Some(sending) = &self.data.snapshots.sending else { return };
         let id = sending.id;
         warn!(
-            "A snapshot was given up: writes are ahead of it by more than 'client-output-buffer-limit replica' allows. \
-             Replicas will ask for another one; raise the limit if they take them too slowly."
+            "A snapshot was abandoned: writes outran it by more than 'client-output-buffer-limit replica' allows. \
+             Replicas will request a new one; raise the limit if they receive snapshots slowly."
         );
         self.abort_snapshot(id);
         self.tell_replication(io, Control::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
     }
 }
 
-/// How long one of several cores that work side by side waits after `keys`, so that the node takes `delay_us` more for each.
-pub(super) fn key_delay(delay_us: i32, keys: u64, cores: usize) -> Duration {
-    Duration::from_micros(u64::try_from(delay_us).unwrap_or(0).saturating_mul(keys).saturating_mul(cores as u64))
+/// Returns how long one of several parallel shards sleeps after `keys` keys, so that the node as a whole takes
+/// `delay_us` longer per key.
+pub(super) fn key_delay(delay_us: i32, keys: u64, shards: usize) -> Duration {
+    Duration::from_micros(u64::try_from(delay_us).unwrap_or(0).saturating_mul(keys).saturating_mul(shards as u64))
 }
 
 fn empty(id: u64, shard: usize) -> Chunk {

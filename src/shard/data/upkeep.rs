@@ -1,6 +1,6 @@
-//! Work beside commands: active expiry, lazy freeing, statistics, and clients that nobody hears of.
+//! Background work: active expiry, lazy freeing, memory compaction, statistics, and closing idle and dead clients.
 //!
-//! Each runs as a task in the background queue and gives way after a bounded piece of work.
+//! Each job runs as a task in the background queue and yields after a bounded amount of work.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -16,29 +16,30 @@ use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
 use crate::types::lazy_free;
 
-/// Sampling of per-second figures, and the soft output limits.
+/// Interval for sampling per-second rates and checking soft output limits.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Freed memory, all cores' together, from which on it is given back to the system.
+/// Freed bytes, summed over all shards, at which memory is returned to the operating system.
 const GIVE_BACK_BYTES: i64 = 16 * 1024 * 1024;
 
-/// Entries that an expiry turn looks at before others get one, for each step of `active-expire-effort`.
+/// Entries examined per expiry turn, for each step of `active-expire-effort`.
 const EXPIRE_A_TURN: usize = 256;
-/// Share of a core that searching for expired keys may take, in percent: as Redis, 25 and 2 more for each step of effort.
+/// Percentage of an executor's time that active expiry may use. As in Redis: 25, plus 2 for each further step of
+/// effort.
 const EXPIRE_PERCENT: u32 = 25;
 
-/// Where the work beside commands stands.
+/// State of the background work.
 #[derive(Default)]
 pub struct Upkeep {
-    /// Dropped tables that are freed bit by bit.
+    /// Dropped tables that are being freed incrementally.
     garbage: VecDeque<Garbage>,
-    /// A task frees what waits for that.
+    /// Whether the lazy-free task is running.
     is_freeing: bool,
-    /// A task moves entries together.
+    /// Whether the compaction task is running.
     pub is_compacting: bool,
-    /// This thread's memory in use at its highest since free pages were last given back.
+    /// This thread's peak memory use since free pages were last released.
     pub highest_bytes: i64,
-    /// DEBUG SET-ACTIVE-EXPIRE 0 is in force: expired keys are not searched for.
+    /// Whether DEBUG SET-ACTIVE-EXPIRE 0 has disabled active expiry.
     pub leaves_expired: bool,
 }
 
@@ -55,19 +56,19 @@ pub fn start(core: &Rc<Core<Shard>>) {
     core.tasks.spawn(tend(core.clone()));
 }
 
-/// Searches for expired keys `hz` times a second, with a bounded share of the core, and keeps house as often as that is due. One task,
-/// so that an idle core wakes up for both at once.
+/// Runs active expiry `hz` times per second within a bounded time share, and housekeeping when due. One task does both,
+/// so that an idle executor wakes only once.
 async fn tend(core: Rc<Core<Shard>>) {
-    let mut kept_house = Instant::now();
+    let mut last_housekeeping = Instant::now();
     loop {
-        // A tenth early is as good, and at the default `hz` saves every second wake-up.
-        if kept_house.elapsed() >= HOUSEKEEPING_INTERVAL * 9 / 10 {
-            kept_house = Instant::now();
+        // Allowing 10% early avoids every second wake-up at the default `hz`.
+        if last_housekeeping.elapsed() >= HOUSEKEEPING_INTERVAL * 9 / 10 {
+            last_housekeeping = Instant::now();
             core.with(|shard, io| shard.housekeep(io));
         }
         let (interval, effort) = core.with(|shard, _| {
             let hz = shard.config.hz.clamp(1, 500);
-            // Keeping house sets the pace of an `hz` below ten.
+            // With `hz` below 10, the housekeeping interval sets the pace.
             ((Duration::from_secs(1) / hz).min(HOUSEKEEPING_INTERVAL), shard.config.active_expire_effort)
         });
         core.tasks.sleep(interval).await;
@@ -89,14 +90,14 @@ async fn tend(core: Rc<Core<Shard>>) {
     }
 }
 
-/// Frees what was flushed, some entries a turn, until nothing is left.
+/// Frees flushed data, a few entries per turn, until none is left.
 async fn free(core: Rc<Core<Shard>>) {
     while core.with(|shard, _| shard.free_some()) {
         core.tasks.turn().await;
     }
 }
 
-/// Moves entries out of memory that is mostly free, some a turn.
+/// Moves entries out of mostly empty pages, a few per turn.
 async fn compact(core: Rc<Core<Shard>>) {
     let mut walk = Compaction::default();
     while core.with(|shard, _| shard.data.keyspace.compact_some(&mut walk, COMPACT_A_TURN)) {
@@ -112,7 +113,7 @@ impl Shard {
         self.metrics.stop_overdue_hot_keys(self.now_ms);
         self.shared.of(self.id).changes.store(self.data.changes, Ordering::Relaxed);
         memory::peak_bytes();
-        // What a burst has left for reuse goes by and by; a steady flow makes up for it at next to no cost.
+        // Gradually release the buffers left over from a burst. Steady traffic replaces them at little cost.
         self.clients.shed();
         self.batches.shed();
         io.shed_mailboxes();
@@ -125,23 +126,24 @@ impl Shard {
         self.scripts.tend();
         self.migrate_pool.tend(io);
         self.set_timer();
-        // What the sweep found leaves in the next tick.
+        // The clients that the sweep flagged are handled in the next tick.
         io.tick_again();
     }
 
-    /// After much was freed, what is left is moved together, and the allocator is told to give its pages back to the system, which it puts off otherwise.
+    /// Compacts the data and makes the allocator release its free pages once enough has been freed. The allocator would
+    /// otherwise delay that.
     pub(in crate::shard) fn give_back_memory(&mut self) {
         let used = self.mark_memory();
         let enough = (GIVE_BACK_BYTES / self.shards() as i64).max(used / 4);
         let is_quiet = self.data.upkeep.garbage.is_empty() && lazy_free::is_empty();
-        // What is freed behind a walk that is under way is left for the next one.
+        // Memory freed after a running compaction has passed it is left for the next one.
         if self.data.upkeep.highest_bytes - used >= enough && is_quiet && !self.data.upkeep.is_compacting {
             self.data.upkeep.highest_bytes = used;
             self.compact_memory();
         }
     }
 
-    /// Gives free memory back to the system: at once what is free by itself, and by and by what only single entries hold on to.
+    /// Releases free pages at once, and starts compacting pages that only a few entries keep alive.
     pub(in crate::shard) fn compact_memory(&mut self) {
         memory::release();
         if self.data.upkeep.is_compacting {
@@ -153,7 +155,8 @@ impl Shard {
         }
     }
 
-    /// Entries have moved. What a value's bytes have left may be another core's, which had its client.
+    /// Finishes a compaction, and asks all shards to release memory: a moved value may have been allocated by its
+    /// client's shard.
     fn end_compaction(&mut self, io: &mut ShardIo, walk: &Compaction) {
         self.data.upkeep.is_compacting = false;
         if walk.moved_bytes() == 0 {
@@ -162,14 +165,14 @@ impl Shard {
         self.notify_all(io, || Notice::ReleaseMemory);
     }
 
-    /// Notes the present use if it is the highest yet, and returns it.
+    /// Updates the peak memory use and returns the current use.
     fn mark_memory(&mut self) -> i64 {
         let used = memory::thread_bytes();
         self.data.upkeep.highest_bytes = self.data.upkeep.highest_bytes.max(used);
         used
     }
 
-    /// One bounded step of active expiry; whether there is more to be done now.
+    /// Runs one bounded step of active expiry. Returns whether there is more to do now.
     pub(in crate::shard) fn expire_some(&mut self, io: &mut ShardIo, now_ms: u64, entries: usize) -> bool {
         if self.stands_still() || self.data.upkeep.leaves_expired {
             return false;
@@ -177,27 +180,27 @@ impl Shard {
         if self.role().is_replica() {
             return self.expire_own(io, now_ms, entries);
         }
-        // As any reader that meets them: beside others that read, but not where somebody may have written.
+        // Expire keys as a reader would: under shared locks, but not where the lock holder may have written.
         let locks = self.transactions.locks();
         let progress = self.data.keyspace.expire_some(now_ms, entries, |hash| {
             locks.is_free(lock_key(hash), Mode::Shared) && !self.data.importing.contains(hash.slot)
         });
         if !self.data.keyspace.changes.is_empty() {
-            // Not left to the next command, which is not the author of this.
+            // Process the changes now, so that the next command is not taken for their author.
             self.process_key_changes(io, None);
         }
         !progress.complete && progress.expired + progress.fields > 0
     }
 
-    /// Leaves a dropped table to be freed bit by bit.
+    /// Queues a dropped table for incremental freeing.
     pub(in crate::shard) fn discard(&mut self, garbage: Garbage) {
-        // Much may have come since the housekeeping last looked.
+        // Memory use may have grown since the last housekeeping round.
         self.mark_memory();
         self.data.upkeep.garbage.push_back(garbage);
         self.free_in_background();
     }
 
-    /// Has a task free what waits for that, unless one does already.
+    /// Starts the lazy-free task unless it is running.
     #[cold]
     pub(in crate::shard) fn free_in_background(&mut self) {
         if self.data.upkeep.is_freeing {
@@ -210,7 +213,7 @@ impl Shard {
     }
 
     fn free_some(&mut self) -> bool {
-        // What is large in the garbage is freed later, and still waits.
+        // Large objects in the garbage move to the lazy-free queue, and still count as pending.
         let before = self.waiting_to_be_freed();
         if let Some(garbage) = self.data.upkeep.garbage.front_mut()
             && !garbage.drop_some(FREE_A_TURN)
@@ -222,7 +225,7 @@ impl Shard {
         self.data.upkeep.is_freeing
     }
 
-    /// Keys and objects that wait to be freed.
+    /// Returns the number of keys and objects waiting to be freed.
     pub(in crate::shard) fn waiting_to_be_freed(&self) -> usize {
         self.data.upkeep.garbage.iter().map(Garbage::entries).sum::<usize>() + lazy_free::len()
     }

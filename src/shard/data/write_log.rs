@@ -1,7 +1,7 @@
-//! The write log of this core: what goes into it, and when it leaves.
+//! This shard's write log: what is appended to it, and when it is sent to the control executor.
 //!
-//! A command enters what it propagates as soon as it has run, a block when all of it has, under its locks. The log is closed right before anything
-//! of a tick leaves this core (see [`crate::journal::log`]).
+//! A command is logged as soon as it has run. A block is logged when all of it has run, under its locks. The open batch
+//! is closed just before any output of the tick leaves this shard (see [`crate::journal::log`]).
 
 use super::Data;
 use crate::commands::propagation::Propagated;
@@ -12,7 +12,8 @@ use crate::shard::fanout::Call;
 use crate::shard::{Message, Shard, ShardIo};
 
 impl Data {
-    /// Enters what a command has propagated. `changed`: it has changed data itself, and not only met what had to go.
+    /// Logs what a command propagates. `changed` means that the command itself changed data, as opposed to only
+    /// expiring or evicting keys.
     #[inline(never)]
     pub(super) fn log_write(&mut self, database: usize, args: &Args<'_>, changed: bool) {
         self.log_removals();
@@ -29,8 +30,8 @@ impl Data {
         }
     }
 
-    /// What is entered from here on belongs to a block that has entered this already. A block is ordered by its end, perhaps ticks from now: keys that
-    /// went before and were not entered yet do not belong to it, or replicas would lose what has come in their place meanwhile.
+    /// Directs further log entries into `block`. Pending removals are logged first, outside the block: a block is
+    /// ordered by its end, possibly ticks later, and a late removal would make replicas lose a newer value of the key.
     pub(in crate::shard) fn begin_block(&mut self, block: LogBlock) {
         if self.log.is_on() {
             self.log_removals();
@@ -38,7 +39,7 @@ impl Data {
         self.log.begin_block(block);
     }
 
-    /// Whether everything that was written is in a batch that has its number, or is held until a cut is over.
+    /// Returns whether every write is in a numbered batch, or is held until a cut is over.
     pub(in crate::shard) fn is_log_closed(&self) -> bool {
         let borrowed = self.borrowed.as_ref().map(|borrowed| &borrowed.removals);
         let has_removals =
@@ -46,13 +47,13 @@ impl Data {
         !self.log.is_on() || !(self.log.is_waiting() || has_removals)
     }
 
-    /// Says whether a slot migration needs the log.
+    /// Sets whether a slot migration needs the log.
     pub fn log_for_export(&mut self, on: bool) {
         self.logs_for_export = on;
         self.turn_log(self.logs_for_stream);
     }
 
-    /// Says whether replicas or files need the log.
+    /// Sets whether replicas or files need the log.
     pub fn turn_log(&mut self, on: bool) {
         self.logs_for_stream = on;
         let on = on || self.logs_for_export;
@@ -60,7 +61,7 @@ impl Data {
         self.keyspace.log_removals(on);
     }
 
-    /// Enters the keys, and the fields of hashes, that have expired or were evicted.
+    /// Logs the keys and hash fields that expired or were evicted.
     fn log_removals(&mut self) {
         let borrowed = self.borrowed.as_mut().map(|borrowed| &mut borrowed.removals);
         for removals in std::iter::once(&mut self.keyspace.removals).chain(borrowed) {
@@ -71,22 +72,22 @@ impl Data {
 }
 
 impl Shard {
-    /// Enters a command that is not one over keys, on behalf of the client of this core whose it is.
+    /// Logs a keyless command on behalf of a client of this shard.
     pub(in crate::shard) fn log_command(&mut self, database: usize, args: &Args<'_>) {
         if self.data.log.is_on() && !self.data.is_unlogged {
-            // After SWAPDB they would be keys of another database.
+            // Log removals first: after a SWAPDB they would refer to another database.
             self.data.log_removals();
             self.data.log.enter(1, |batch| batch.command(database, args));
             self.note_unsaved();
         }
     }
 
-    /// The same for one that a task has carried out.
+    /// Logs a command that a task has executed.
     pub(in crate::shard) fn log_call(&mut self, call: &Call) {
         self.log_for_call(call, |shard| shard.log_command(call.database, &call.args()));
     }
 
-    /// Enters what a task propagates of a command: in a block it belongs to that.
+    /// Runs `enter` to log what a task propagates, as part of the enclosing block or script if there is one.
     pub(in crate::shard) fn log_for_call(&mut self, call: &Call, enter: impl Fn(&mut Shard)) {
         if !self.data.log.is_on() {
             return;
@@ -108,7 +109,8 @@ impl Shard {
         }
     }
 
-    /// Hands over the invalidations and closes the log, before anything else that reveals a write leaves this shard.
+    /// Posts the invalidations and closes the log batch. Must run before anything else that reveals a write leaves this
+    /// shard.
     #[inline]
     pub fn close_log(&mut self, io: &mut ShardIo) {
         self.post_invalidations(io);
@@ -124,14 +126,14 @@ impl Shard {
         self.metrics.stats.counters.journal_batches += 1;
         self.metrics.stats.counters.journal_bytes += batch.bytes.len() as u64;
         io.post(REPLICATION, Message::Log(batch));
-        // It leaves before the replies: replicas are to have the write before its client can ask them for it.
+        // Send the batch before the replies, so that replicas get the write before its client can read from them.
         io.flush_messages();
         if self.shared.sequencer.is_behind() {
             self.gates.behind = true;
         }
     }
 
-    /// Whether writers have to wait on for the replication executor.
+    /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
     pub(in crate::shard) fn is_log_behind(&mut self) -> bool {
         if self.gates.behind {
             self.gates.behind = self.shared.sequencer.wait_on() || self.snapshot_holds_writers();
