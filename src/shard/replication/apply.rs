@@ -1,7 +1,7 @@
-//! The virtual client: runs the commands of a primary's stream that concern more than one core, as a client of the first one.
+//! The virtual client: applies the cross-shard commands of a primary's stream, as a client of the first shard.
 //!
-//! It has no socket. The replication executor gives it commands only when everything before them has been applied, and goes on when it hears that
-//! these have been too.
+//! It has no socket. The control executor sends it commands only when everything before them has been applied, and
+//! continues when the virtual client reports that it is done.
 
 use crate::net::Ends;
 use crate::resp::Out;
@@ -13,14 +13,14 @@ use crate::shard::{Shard, ShardIo};
 
 #[derive(Default)]
 pub(super) struct Applier {
-    /// Its place, once there was one.
+    /// Its reserved socket id, allocated on first use.
     socket: Option<SocketId>,
-    /// It has been given commands, and has not run all of them.
+    /// Whether it has commands that it has not finished.
     pub(super) is_busy: bool,
 }
 
 impl Shard {
-    /// Runs commands of the stream.
+    /// Runs commands from the primary's stream.
     pub(in crate::shard) fn apply(&mut self, io: &mut ShardIo, bytes: &[u8]) {
         let socket = *self.replication.applier.socket.get_or_insert_with(|| io.reserve());
         if self.clients.get_mut(socket).is_none() {
@@ -37,25 +37,25 @@ impl Shard {
         self.replication.applier.socket == Some(socket)
     }
 
-    /// The stream ends: the next one begins with a new client, in database 0.
+    /// Drops the virtual client when the stream ends. The next stream starts with a new client in database 0.
     pub fn forget_applier(&mut self, io: &mut ShardIo) {
         if let Some(socket) = self.replication.applier.socket {
             self.forget(io, socket);
         }
     }
 
-    /// Looks at what the virtual client was answered, and tells when it has run everything.
+    /// Reports the virtual client's errors, and its completion, to the control executor.
     pub(in crate::shard) fn tend_applying(&mut self, io: &mut ShardIo, connection: &mut Connection) {
         let Connection { input, client } = connection;
         for error in errors(&client.output.ready) {
-            // Commands of several cores end one a tick, and of a block all are to be named: by its last one.
+            // Cross-shard commands finish one per tick. All errors of a block are reported under its last command.
             let command =
                 client.traffic.last_command.map_or_else(String::new, |id| self.commands.full_name(id).to_owned());
             let error = error.to_vec();
             self.tell_replication(io, Control::ApplyFailed { command, error });
         }
         client.output.ready.clear();
-        // It is looked at again after it was through, as what it waited for last lets it go on.
+        // This runs again when the client finishes, because its last wait ends by resuming it.
         let idle = !client.paused_by.any()
             && client.output.replies.is_empty()
             && input.bytes.is_empty()
@@ -66,7 +66,7 @@ impl Shard {
     }
 }
 
-/// The errors among RESP2 replies.
+/// Returns the errors among RESP2 replies.
 fn errors(replies: &Out) -> impl Iterator<Item = &[u8]> {
     let mut rest = &replies.buf[..];
     std::iter::from_fn(move || {
@@ -78,7 +78,7 @@ fn errors(replies: &Out) -> impl Iterator<Item = &[u8]> {
             let is_attached = || replies.attached.binary_search_by_key(&at, |(offset, _)| *offset).is_ok();
             match line.first() {
                 Some(b'-') => return Some(&line[1..]),
-                // Of a large value only the line end is among the bytes.
+                // A large value is attached, so only its line ending is in the buffer.
                 Some(b'$') if is_attached() => rest = rest.get(2..)?,
                 Some(b'$') => {
                     let length = std::str::from_utf8(&line[1..]).ok()?.parse::<i64>().ok()?;

@@ -1,7 +1,8 @@
-//! A barrier over all cores: what a snapshot and a change of the node's role begin with.
+//! A barrier across all shards, used to start a snapshot or change the node's role.
 //!
-//! All of it runs on the first shard, as a task that locks every key of every core. Nobody changes anything then; should an eviction that had begun, it
-//! enters the log as anybody; so the log is held meanwhile, and what it does counts as after the moment.
+//! It runs on the first shard, as a task that locks every key on every shard, so no command changes data meanwhile. An
+//! eviction already in progress could still write to the log. The log is therefore held, and such writes count as after
+//! the barrier.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,12 +19,12 @@ use crate::shard::{Hold, Shard, ShardIo};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::locks::Mode;
 
-/// The author of what no client has asked for.
+/// The socket id for work that no client requested.
 pub const NOBODY: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
 
-/// What the replication executor lets every core do at the moment.
+/// What the control executor has every shard do at the barrier.
 pub enum BarrierWork {
-    /// `logs`: the log is on from here, unless this is a replica.
+    /// Start a snapshot. With `logs`, also turn the log on, unless this is a replica.
     BeginSnapshot {
         id: u64,
         format: SnapshotFormat,
@@ -31,41 +32,42 @@ pub enum BarrierWork {
         figures: Arc<CutFigures>,
     },
     TurnLogOff,
-    /// Whether a slot migration needs the log.
+    /// Set whether a slot migration needs the log.
     LogForExport(bool),
-    /// Clients that write wait, or no longer.
+    /// Pause or resume writing clients.
     HoldWrites {
         why: Hold,
         hold: bool,
     },
-    /// A snapshot of the primary comes. `flushes`: the data go first.
+    /// Start loading a snapshot from the primary. With `flushes`, delete the current data first.
     BeginLoading {
         id: u64,
         mode: Loading,
         flushes: bool,
     },
-    /// What was loaded takes the place of the data.
+    /// Replace the current data with the loaded data.
     FinishLoading {
         id: u64,
     },
-    /// What was loaded is dropped.
+    /// Drop the partly loaded data.
     AbortLoading {
         id: u64,
     },
-    /// The data of the node's files are there: it serves, in the role that it is configured to have.
+    /// The node's files are loaded: start serving in the configured role.
     Restored {
         logs: bool,
     },
 }
 
 impl Shard {
-    /// Lets every core do something at one moment: no write is half done, and each batch of the log is wholly before or wholly behind it.
+    /// Runs `work` on every shard at one logical moment: no write is half done, and each log batch is entirely before
+    /// or after it.
     pub fn pass_barrier(&mut self, work: BarrierWork) {
         let Some((core, tasks)) = self.executor() else {
-            return; // the executor is ending
+            return; // the executor is stopping
         };
         tasks.spawn(async move {
-            // A script that does not end must not keep the process from ending. None of its writes is in the log.
+            // An endless script must not prevent shutdown. None of its writes is in the log.
             let locked = match work {
                 BarrierWork::HoldWrites { why: Hold::Shutdown, .. } => lock_all_unless_busy(&core).await,
                 _ => lock_all(&core).await.map(Ok),
@@ -82,12 +84,12 @@ impl Shard {
     }
 }
 
-/// Locks everything on all cores; the transaction to be ended then.
+/// Locks all keys on all shards. Returns the transaction that the caller must end.
 pub async fn lock_all(core: &Rc<Core<Shard>>) -> Option<usize> {
     loop {
         match lock_all_unless_busy(core).await? {
             Ok(lock) => return Some(lock),
-            // To wait in line would hold up everybody behind it for as long as the script runs.
+            // Waiting in the lock queue would block every later command for as long as the script runs.
             Err(_) => core.tasks.sleep(BUSY_RETRY).await,
         }
     }
@@ -99,7 +101,7 @@ async fn lock_all_unless_busy(core: &Rc<Core<Shard>>) -> Option<Result<usize, Er
     receiver.await
 }
 
-/// Lets every core do something while all locks are held. The number that the first batch of the log behind it will have.
+/// Runs `work` on every shard while all locks are held. Returns the number of the first log batch after the barrier.
 pub async fn run_at_barrier(
     core: &Rc<Core<Shard>>,
     work: impl Fn(&mut Shard, &mut ShardIo) + Send + Sync + 'static,

@@ -1,6 +1,6 @@
-//! What shards ask of the replication executor, and what they tell it beside the log and snapshots.
+//! Requests and reports from shards to the control executor, other than log batches and snapshot chunks.
 //!
-//! Whoever asks gets an [`Answer`] to be sent to; the replication executor may keep it until it knows.
+//! A request carries an [`Answer`] handle, which the control executor may keep until it has the result.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::shard::slot_moves::Hindrance;
 use crate::slots::{SlotMap, SlotSet};
 use crate::transaction::waiters::Waiter;
 
-/// From when on a WAIT counts.
+/// The writes that a WAIT waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitFor {
     /// The client has written nothing.
@@ -28,43 +28,43 @@ pub enum WaitFor {
     Number(u64),
 }
 
-/// Where what was written has to be.
+/// Where the writes must be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     Memory,
-    /// `local`: also on that of this node.
+    /// On disk. With `local`, also on this node's disk.
     Disk {
         local: bool,
     },
 }
 
-/// Who has what was written.
+/// Which nodes have acknowledged the writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Acknowledged {
     pub replicas: usize,
-    /// The append-only file of this node has it on disk.
+    /// Whether this node's append-only file has them on disk.
     pub local: bool,
-    /// That file was waited for, and has been turned off.
+    /// Whether the append-only file was turned off during the wait.
     pub file_is_gone: bool,
 }
 
-/// What is to be saved.
+/// What to save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SaveOrder {
-    /// A snapshot. `schedules`: it may begin later.
+    /// A snapshot. With `schedules`, it may start later.
     Save { schedules: bool },
-    /// The append-only file anew.
+    /// A rewrite of the append-only file.
     Rewrite,
 }
 
-/// How the process is to end.
+/// The options of SHUTDOWN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shutdown {
-    /// Whether a snapshot is saved; `None`: if `save` has any points.
+    /// Whether to save a snapshot. `None` saves if `save` has any points.
     pub saves: Option<bool>,
-    /// Replicas are not waited for.
+    /// Do not wait for replicas.
     pub now: bool,
-    /// Also if saving fails.
+    /// Exit even if saving fails.
     pub force: bool,
     /// A primary in a cluster first hands its slots to a replica.
     pub fails_over: bool,
@@ -78,101 +78,106 @@ pub struct ClusterCommand {
     pub viewer: Viewer,
     pub has_keys: bool,
     pub from_primary: bool,
-    /// Its client holds locks that a change of role would wait for, so the reply cannot wait for that.
+    /// Whether its client holds locks that a role change would wait for. If so, the reply cannot wait for the role
+    /// change.
     pub holds_locks: bool,
 }
 
-/// What concerns the cluster.
+/// Cluster requests and reports.
 pub enum ClusterControl {
-    /// Answered when its effect is on disk and all cores go by it.
+    /// Answered when its effect is on disk and all shards have applied it.
     Command { command: Box<ClusterCommand>, answer: Answer<Result<Out, Error>> },
-    /// Answered when all cores go by the effect of the sender's earlier commands.
+    /// Answered when all shards have applied the effect of the sender's earlier commands.
     AwaitTopology(Answer<()>),
-    /// The sender goes by the topology that it was sent.
+    /// The sender has applied the topology that it was sent.
     TopologyTaken,
     /// The slots in which the sender has keys.
     UsedSlots(SlotSet),
-    /// DEBUG SLEEP: the bus stands still like the rest of the node.
+    /// DEBUG SLEEP: the cluster bus stalls like the rest of the node.
     Sleep(Duration),
-    /// What clients of the sender have published, for the other nodes.
+    /// Messages published by the sender's clients, for the other nodes.
     Publish(Vec<Publication>),
 }
 
 pub enum Control {
     /// Only in cluster mode.
     Cluster(ClusterControl),
-    /// What concerns atomic slot migration.
+    /// A report about an atomic slot migration.
     Migration(crate::shard::migration::Report),
-    /// What INFO and others tell of replication.
+    /// Requests the replication status, for INFO and similar commands.
     Status(Answer<Status>),
     /// CONFIG RESETSTAT.
     ResetFigures(Answer<()>),
     /// The configuration has changed.
     Configure { config: Arc<Config>, answer: Answer<()> },
-    /// Closes the links with these client IDs, and tells how many there were.
+    /// Closes the links with these client IDs, and answers with their number.
     Kill { clients: Vec<u64>, answer: Answer<usize> },
-    /// SHUTDOWN. Answered only if nothing comes of it.
+    /// SHUTDOWN. Answered only if the shutdown does not happen.
     ShutDown { how: Shutdown, answer: Answer<bool> },
-    /// SHUTDOWN ABORT: whether there was one.
+    /// SHUTDOWN ABORT. Answers whether a shutdown was in progress.
     AbortShutdown(Answer<bool>),
 
-    /// To a Sentinel: a command that it executes, and the reply.
+    /// In Sentinel mode: a command to execute, answered with its reply.
     Sentinel { args: OwnedArgs, proto: Proto, answer: Answer<Result<Out, Error>> },
 
-    /// BGSAVE and BGREWRITEAOF: what is answered when they have begun, or will.
+    /// BGSAVE or BGREWRITEAOF. Answered with the status reply once the save has started or is scheduled.
     Save { order: SaveOrder, answer: Answer<Result<&'static str, Error>> },
-    /// SAVE, and with `reloads` DEBUG RELOAD: answered when it is done.
+    /// SAVE or, with `reloads`, DEBUG RELOAD. Answered on completion.
     SaveNow { reloads: bool, answer: Answer<Result<(), Error>> },
 
-    /// FLUSHALL has run, which made `changes` the node's count. Answered when `dump.rdb` cannot bring the keys back.
+    /// FLUSHALL has run, leaving the node's change count at `changes`. Answered when `dump.rdb` cannot bring the keys
+    /// back.
     Emptied { changes: u64, answer: Answer<Result<(), Error>> },
     /// Answered when the append-only file has the batches below `number` on disk.
     SyncLog { number: u64, answer: Answer<Result<(), Error>> },
-    /// An append-only file is to be begun in `dir`: the error for the operator if that is impossible.
+    /// Checks that an append-only file can be created in `dir`. The error text is meant for the operator.
     MayLog { dir: PathBuf, answer: Answer<Result<(), String>> },
 
-    /// WAIT and WAITAOF: a client is told when so many have what was written, or how many had it when its time was over.
+    /// WAIT or WAITAOF. The client is notified when `replicas` replicas have the writes, or at the timeout with the
+    /// count so far.
     Wait { who: Waiter, replicas: usize, place: Durability, target: WaitFor, timeout_ms: u64 },
-    /// That client no longer waits.
+    /// The client of the WAIT with this number has stopped waiting.
     WaitOver(u64),
-    /// How many replicas have what was written; `None` on a replica.
+    /// Counts the replicas that have the writes. Answers `None` on a replica.
     CountAcknowledged { target: WaitFor, answer: Answer<Option<Acknowledged>> },
 
-    /// FAILOVER, or FAILOVER ABORT without a request. The error reply where it cannot be.
+    /// FAILOVER, or FAILOVER ABORT if `request` is `None`. Answered with the error reply if it is refused.
     FailOver { request: Option<FailoverRequest>, answer: Answer<Result<(), &'static str>> },
-    /// The node is to follow somebody else, or nobody. When the link before has ended and everything of it is applied, whether there is a backlog; `None` if
-    /// that is no change.
+    /// Starts following `target`, or becoming a primary. Answers whether there is a backlog, once the old link has
+    /// ended and its stream is applied. Answers `None` if nothing changes.
     BeginRoleChange { target: Option<PrimaryAddress>, answer: Answer<Option<bool>> },
-    /// All cores have taken the new role; `number` is that of the first batch behind it.
+    /// All shards have taken the new role. `number` is the first batch after the change.
     TakeRole { target: Option<PrimaryAddress>, number: u64, answer: Answer<()> },
-    /// Other changes may begin.
+    /// Allows the next role change to begin.
     EndRoleChange(Answer<()>),
-    /// The change of role that a failover or the cluster has asked for is done.
+    /// The role change that a failover or the cluster requested is done.
     RoleChanged,
-    /// All cores stood still for a moment; `number` is that of the first batch behind it.
+    /// All shards have passed the barrier. `number` is the first batch after it.
     BarrierPassed { number: u64 },
 
-    /// The primary's stream is to rest, as slots are to change their core; what keeps them from it.
+    /// Pauses the primary's stream so that slots can move between shards. Answers with the obstacle, if there is one.
     RestStream(Answer<Option<Hindrance>>),
-    /// All shards go by this map now.
+    /// All shards use this slot map.
     SlotsMoved { slots: SlotMap, answer: Answer<()> },
-    /// The node has more shards, which have no slots in this map. `cpus`: where the replication executor is to run, if executors are pinned.
+    /// The node has new shards, which own no slots in this map. `cpus` is the control executor's new affinity, if
+    /// executors are pinned.
     AddShards { links: Links<Message>, slots: SlotMap, cpus: Option<Vec<usize>>, answer: Answer<()> },
-    /// The stream may go on. Answered when shards have what had come of it by now.
+    /// Resumes the stream. Answered when the shards have everything received so far.
     ResumeStream(Answer<()>),
 
-    /// Clients of a shard want to read, and part of the primary's stream may be on its way.
+    /// A shard's clients want to read, and part of the primary's stream may still be in flight.
     LateReads { shard: usize },
-    /// The virtual client has run what it was given.
+    /// The virtual client has run all its commands.
     Applied,
-    /// A command of the primary's stream has failed.
+    /// A command from the primary's stream has failed.
     ApplyFailed { command: String, error: Vec<u8> },
-    /// A core could not go on with its part of a snapshot.
+    /// A shard could not continue its part of a snapshot.
     SnapshotFailed { id: u64, error: String },
     /// The answer to `Order::LookForSentinels`.
     SentinelsFound(bool),
-    /// How many keys a shard has that a snapshot of the primary is to replace, and about how many have expired.
+    /// The number of keys on a shard that the primary's snapshot will replace, and an estimate of how many have
+    /// expired.
     KeysCounted { id: u64, keys: usize, expired: usize },
-    /// A part of the primary's snapshot is loaded, or could not be.
+    /// The result of loading a part of the primary's snapshot.
     ParcelLoaded { id: u64, bytes: usize, result: Result<(), String> },
 }

@@ -1,10 +1,11 @@
-//! On a replica, a client's read sees every write that had reached the node before it.
+//! Read ordering on a replica: a client's read sees every write that reached the node before it.
 //!
-//! Who writes to a primary and then reads from its replica finds the write there as soon as both processes have one thread each. Here another executor takes
-//! the stream, and may still be waking up when the read has arrived. So a core that a client's read has woken looks whether there is something for that
-//! executor, and if so, its clients' reads wait until it has handed that over.
+//! With single-threaded servers, a client that writes to a primary and then reads from its replica sees the write. Here
+//! the control executor receives the stream, and may still be waking up when the read arrives. A shard woken by a read
+//! therefore checks whether the control executor has pending input. If so, reads wait until that input has been passed
+//! on.
 //!
-//! A core where several reads come in each tick does not look: they would wait for the stream again and again.
+//! A shard that receives several reads per tick skips the check, since they would wait for the stream constantly.
 
 use std::sync::atomic::Ordering;
 
@@ -15,23 +16,23 @@ use crate::shard::{Shard, ShardIo};
 
 #[derive(Default)]
 pub struct LateReads {
-    /// How often this core had slept when it looked last.
+    /// The executor's park count at the last check.
     sleeps: u64,
-    /// So many reads have come in this tick.
+    /// Number of reads in this tick.
     came: usize,
-    /// The next read has to look, or to wait with those that do.
+    /// Whether the next read must check the stream, or wait with the reads that did.
     due: bool,
-    /// Those that wait for the answer that is under way.
+    /// Clients waiting for the outstanding answer.
     waiting: Vec<SocketId>,
-    /// It was asked for in this tick, and so speaks for all reads of this tick.
+    /// Whether the request was sent in this tick, and so covers all reads of this tick.
     asked_now: bool,
-    /// Those that came later: what they are to see may have, too. The next answer is theirs.
+    /// Clients whose reads arrived after the request, possibly after newer writes. They wait for the next answer.
     later: Vec<SocketId>,
 }
 
 impl Shard {
-    /// A tick begins with clients that have waited. They do not look again: of a stream that does not rest there is always more. Whether those that come
-    /// behind them have to.
+    /// Suspends the check while waiting clients resume at the start of a tick: a busy stream always has more input, so
+    /// they must not check again. Returns whether new reads in this tick must check.
     pub(in crate::shard) fn rest_late_reads(&mut self, io: &ShardIo) -> bool {
         let is_replica = self.role().is_replica();
         let reads = &mut self.replication.late_reads;
@@ -41,12 +42,12 @@ impl Shard {
         is_replica && (!is_busy || !reads.waiting.is_empty())
     }
 
-    /// Reads come that are new.
+    /// Sets whether the new reads of this tick must check the stream.
     pub(in crate::shard) fn expect_late_reads(&mut self, due: bool) {
         (self.replication.late_reads.due, self.replication.late_reads.came) = (due, 0);
     }
 
-    /// Whether a read has to wait for what has come of the stream.
+    /// Parks the client and returns true if its read must wait for stream input that has already arrived.
     pub(in crate::shard) fn waits_for_stream(&mut self, io: &mut ShardIo, client: &mut Client) -> bool {
         self.replication.late_reads.came += 1;
         if !self.replication.late_reads.due || client.session.modes.applies {
@@ -71,7 +72,7 @@ impl Shard {
         self.tell_replication(io, Control::LateReads { shard: self.id });
     }
 
-    /// What had come of the stream when it was asked for is here.
+    /// Resumes waiting reads, because the stream input that preceded the request has arrived here.
     pub fn release_late_reads(&mut self, io: &mut ShardIo) {
         let reads = &mut self.replication.late_reads;
         let later = std::mem::take(&mut reads.later);

@@ -1,5 +1,5 @@
-//! A core's side of replication and persistence: the node's role, what a core and the replication executor ask of each other, and the barrier at which all
-//! cores do something at once. Links, PSYNC and files are in `crate::replication`.
+//! A shard's side of replication and persistence: the node's role, messages to and from the control executor, and the
+//! barrier across all shards. Links, PSYNC and files are in `crate::replication`.
 
 mod apply;
 pub mod barrier;
@@ -16,12 +16,12 @@ use crate::config::PrimaryAddress;
 #[derive(Default)]
 pub struct Replication {
     role: role::Role,
-    /// The target of the last change of role, which the configuration learns only afterwards.
+    /// The target of the last role change. The configuration is updated only afterwards.
     pub primary: Option<PrimaryAddress>,
     loading: role::Loading,
     applier: apply::Applier,
     late_reads: late_reads::LateReads,
-    /// The error of the first call that the script being replayed could not make. One script is replayed at a time.
+    /// The error of the first unsupported call in the script being replayed. One script is replayed at a time.
     failed_script_call: Option<Vec<u8>>,
 }
 

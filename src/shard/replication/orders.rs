@@ -1,4 +1,4 @@
-//! What the replication executor asks of shards, carried out.
+//! Orders from the control executor to the shards, and their execution.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,66 +17,66 @@ use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 
 pub enum Order {
-    /// The process ends now.
+    /// Shut down now.
     ShutDown,
-    /// It is about to, and no barrier can be waited for.
+    /// Pause writes for a shutdown that cannot wait for a barrier.
     HoldWritesForShutdown,
-    /// What this core waits for may have come.
+    /// Wakes the shard to recheck whatever it is waiting for.
     LookAgain,
-    /// The link to the primary is up and the data are in order, or not.
+    /// Sets whether the link to the primary is up and the data is in sync.
     LinkIsUp(bool),
-    /// Reads that waited for the primary's stream go on.
+    /// Resume the reads that waited for the primary's stream.
     ReleaseLateReads,
-    /// The append-only file has more on disk, for which replies wait.
+    /// More of the append-only file is on disk, and replies are waiting for it.
     MoreIsOnDisk,
-    /// Clients may not write because of the disk, or may again.
+    /// A disk failure has started or stopped blocking writes.
     DiskTroubleChanged,
     /// A sample for the latency monitor.
     ObserveLatency { event: &'static str, latency_ms: u64 },
 
-    /// Of a Sentinel: tells whoever has subscribed.
+    /// Publish a Sentinel event to its subscribers.
     Publish { channel: &'static str, message: String },
 
-    /// In which slots does this core have keys?
+    /// Report the slots in which this shard has keys.
     FindUsedSlots,
     /// Work for an atomic slot migration.
     Migration(MigrationOrder),
-    /// The cluster has changed.
+    /// The cluster topology has changed.
     Topology(Arc<Topology>),
-    /// To every shard, behind the topology without them: the keys of these slots are to be removed.
+    /// Remove the keys of these slots. Sent to every shard after the topology that no longer has them.
     DropSlots(SlotSet),
-    /// To the first shard: what was published on other nodes.
+    /// To the first shard: messages published on other nodes.
     BusMessages(Arc<BusMessages>),
 
-    /// The client's WAIT is known by this number.
+    /// The number assigned to a client's WAIT.
     WaitBegun { who: Waiter, number: u64 },
-    /// It is over: who has what was written, `None` if the node has become a replica.
+    /// A WAIT has ended. `acknowledged` is `None` if the node has become a replica.
     WaitEnded { who: Waiter, acknowledged: Option<Acknowledged> },
 
-    /// To the first shard: changes the role, and with `reports` says when that is done.
+    /// To the first shard: change the role and, with `reports`, report completion.
     ChangeRole { target: Option<PrimaryAddress>, reports: bool },
-    /// To the first shard: lets all cores do this at one moment.
+    /// To the first shard: run this work on all shards at a barrier.
     PassBarrier(BarrierWork),
 
-    /// Nobody wants this snapshot, whether it has begun or not.
+    /// Abort this snapshot, whether or not it has started.
     AbortSnapshot { id: u64 },
-    /// So many bytes of it were taken.
+    /// The consumer has processed `bytes` of this snapshot.
     GrantSnapshot { id: u64, bytes: usize },
     /// To the first shard: report whether Sentinels are subscribed on this node.
     LookForSentinels,
-    /// How many keys would a snapshot of the primary replace?
+    /// Count the keys that a snapshot from the primary would replace.
     CountKeys { id: u64 },
-    /// A part of it.
+    /// Load a part of the primary's snapshot.
     Load { id: u64, parcel: Parcel },
 }
 
-/// What is told of the data at the moment of a cut, added up by all cores.
+/// Statistics of the data at a snapshot's cut, summed over all shards.
 pub struct CutFigures {
-    /// Keys of each database, and how many of them expire.
+    /// For each database, the number of keys and of keys with an expiry.
     pub databases: Vec<(AtomicU64, AtomicU64)>,
-    /// Changes since the process began.
+    /// Changes since the process started.
     pub changes: AtomicU64,
-    /// The code of each library of functions.
+    /// The source code of each function library.
     pub libraries: OnceLock<Vec<Bytes>>,
 }
 
@@ -89,7 +89,7 @@ impl CutFigures {
         }
     }
 
-    /// The keys of each database, and how many of them expire.
+    /// Returns the number of keys, and of keys with an expiry, for each database.
     pub fn sizes(&self) -> Vec<(u64, u64)> {
         let read =
             |(keys, expires): &(AtomicU64, AtomicU64)| (keys.load(Ordering::Relaxed), expires.load(Ordering::Relaxed));
@@ -102,7 +102,7 @@ impl Shard {
         match order {
             Order::HoldWritesForShutdown => self.hold_writes(Hold::Shutdown, true),
             Order::ShutDown => self.shut_down(io),
-            // It does so after every message.
+            // The shard rechecks after every message anyway.
             Order::LookAgain => {}
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.release_late_reads(io),
@@ -145,7 +145,7 @@ impl Shard {
         }
     }
 
-    /// What a core does while all of them stand still.
+    /// Runs this shard's part of a barrier, while all shards are locked.
     pub(super) fn at_barrier(&mut self, io: &mut ShardIo, work: &BarrierWork) {
         match *work {
             BarrierWork::BeginSnapshot { id, format, logs, ref figures } => {

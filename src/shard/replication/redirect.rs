@@ -1,4 +1,5 @@
-//! A replica sends clients that have said CLIENT CAPA redirect to its primary, as in Valkey: for writes, and for reads unless they have said READONLY.
+//! REDIRECT replies on a replica, as in Valkey. Clients that sent CLIENT CAPA redirect are sent to the primary for
+//! writes, and for reads unless they sent READONLY.
 
 use super::role::Role;
 use crate::commands::lookup::CommandId;
@@ -8,7 +9,7 @@ use crate::shard::dispatch::Step;
 use crate::shard::{Hold, Shard, ShardIo};
 
 impl Shard {
-    /// Redirects a command that has just arrived. `None`: it is for this node.
+    /// Redirects a command that has just arrived. Returns `None` if this node should serve it.
     pub(in crate::shard) fn redirect_to_primary(
         &mut self,
         io: &mut ShardIo,
@@ -47,7 +48,8 @@ impl Shard {
         Step::Done
     }
 
-    /// The REDIRECT for a command with these flags, if it gets one. Only for a node that is a replica or is becoming one.
+    /// Returns the REDIRECT error for a command with these flags, if it gets one. Only for a node that is, or is
+    /// becoming, a replica.
     pub(in crate::shard) fn redirect_error(&self, client: &Client, flags: Flags) -> Option<Error> {
         let needs_primary = flags.has(Flags::WRITE) || flags.has(Flags::READONLY) && !client.session.read_only;
         if !client.about.follows_redirects || !needs_primary || self.gates.cluster {

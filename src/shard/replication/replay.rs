@@ -1,4 +1,4 @@
-//! Tells which errors of a replayed command mean that this node cannot do what the original server did.
+//! Classifies the errors of replayed commands: which ones mean that this node cannot do what the original server did.
 //!
 //! Append-only files of Redis before 7 contain scripts verbatim, including those that ended with an error after they
 //! had written. Replaying such a script gives the same writes and the same error, which is not a failure of the load.
@@ -38,7 +38,7 @@ fn contains_any(error: &[u8], parts: &[&str]) -> bool {
     parts.iter().any(|part| error.contains(part))
 }
 
-/// Whether other data can be the cause of this error, as opposed to a missing feature or a limit.
+/// Returns whether this error can be caused by the data, as opposed to a missing feature or a limit.
 #[cold]
 pub fn may_depend_on_data(error: &[u8]) -> bool {
     !contains_any(error, &UNSUPPORTED)

@@ -1,6 +1,7 @@
-//! Whether this node is a primary or a replica, as one core knows it.
+//! The node's role, primary or replica, as one shard sees it.
 //!
-//! The replication executor decides; all cores change at one moment (see [`barrier`](crate::shard::barrier)), so no command sees two roles.
+//! The control executor decides the role. All shards change at the same moment (see
+//! [`barrier`](crate::shard::barrier)), so no command sees two roles.
 
 use crate::config::{Config, PrimaryAddress};
 use crate::keyspace::ExpiryMode;
@@ -18,12 +19,12 @@ pub enum Role {
         /// The link to the primary is up: the data is not stale.
         link_up: bool,
     },
-    /// The data come from the node's files, which it follows like a primary. Clients see the role that it is configured to have.
+    /// The node is replaying its own files as if they came from a primary. Clients see the configured role.
     Restoring,
 }
 
 impl Role {
-    /// The role that a node starts with.
+    /// Returns the role that a node starts with.
     pub fn of(config: &Config) -> Role {
         if config.replicaof.is_some() { Role::Replica { link_up: false } } else { Role::Primary }
     }
@@ -38,7 +39,7 @@ impl Role {
 pub enum Loading {
     #[default]
     No,
-    /// There is no data to be served meanwhile.
+    /// No data is served meanwhile.
     Blocking,
     /// The old data is served meanwhile.
     Async,
@@ -49,7 +50,7 @@ impl Shard {
         self.replication.role
     }
 
-    /// Whom the node follows, or will when its files are loaded.
+    /// Returns the primary that the node follows, or will follow once its files are loaded.
     pub fn primary(&self) -> Option<&PrimaryAddress> {
         self.replication.primary.as_ref().or(self.config.replicaof.as_ref()).filter(|_| self.role().is_replica())
     }
@@ -58,7 +59,7 @@ impl Shard {
         self.replication.loading
     }
 
-    /// The node becomes a replica. Whoever waits for keys here is redirected, or told and closed.
+    /// Makes this shard a replica. Blocked clients are redirected, or get an error and are closed.
     pub fn become_replica(&mut self, io: &mut ShardIo) {
         if !self.replication.role.is_replica() {
             self.unblock_all(io);
@@ -68,7 +69,7 @@ impl Shard {
         self.set_role(Role::Replica { link_up: false });
     }
 
-    /// The node becomes a primary. `logs`: there is a backlog, and perhaps replicas, that go on from here.
+    /// Makes this shard a primary. `logs` means that a backlog, and possibly replicas, continue from here.
     pub fn become_primary(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
         self.data.own_expiries = OwnExpiries::default();
@@ -76,7 +77,7 @@ impl Shard {
         self.set_role(Role::Primary);
     }
 
-    /// The data of the node's files are there.
+    /// Starts serving once the node's files are loaded.
     pub fn begin_serving(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
         let role = Role::of(&self.config);
@@ -85,7 +86,7 @@ impl Shard {
         self.set_loading(Loading::No);
     }
 
-    /// The link to the primary is up or down.
+    /// Records whether the link to the primary is up.
     pub fn set_link_up(&mut self, link_up: bool) {
         if matches!(self.replication.role, Role::Replica { .. }) {
             self.set_role(Role::Replica { link_up });
@@ -95,7 +96,7 @@ impl Shard {
     pub fn set_loading(&mut self, loading: Loading) {
         self.replication.loading = loading;
         self.set_gates();
-        // Whoever else runs on this processor, perhaps the very primary, goes first.
+        // While loading, give way to other processes on this CPU, which may include the primary.
         let work = if loading == Loading::Blocking { Work::Background } else { Work::Serving };
         if let Err(error) = slice::set(work) {
             tracing::debug!("sched_setattr: {error}");
@@ -112,12 +113,12 @@ impl Shard {
         self.set_gates();
         self.lock_for_removal();
         self.release_awaiting_role();
-        // A replica may have taken more than its own limit, which holds from now on.
+        // A replica may hold more than its own `maxmemory`, which applies from here on.
         self.meet_limit();
     }
 
-    /// What becomes of due keys while no command of a primary's stream runs: they stay where only the primary removes keys, and while clients are
-    /// paused, when the data stands still: a key that went then would be a write behind what a failover waits for.
+    /// Restores the default handling of expired keys, for commands not from a primary. They are hidden but kept on a
+    /// replica, and during a pause, where a removal would be a write after the offset that a failover waits for.
     pub(in crate::shard) fn rest_expiry_mode(&mut self) {
         let stays = self.replication.role.is_replica() || self.is_paused();
         self.data.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });

@@ -1,7 +1,7 @@
-//! Changes of the node's role: REPLICAOF, and what a failover does.
+//! Role changes, by REPLICAOF or by a failover.
 //!
-//! First the link to the old primary ends, and everything that came over it is applied; then all cores take the new role at one moment; then the
-//! replication executor goes on with it. Of two changes at once the second waits for the first.
+//! First the link to the old primary ends and everything received over it is applied. Then all shards take the new role
+//! at the same moment, and finally the control executor does. Concurrent changes run one after the other.
 
 use std::rc::Rc;
 
@@ -16,7 +16,7 @@ use crate::shard::{Shard, ShardIo, configuration};
 const WITH_KEYS: Error =
     Error::text("ERR the role of the node cannot change in a transaction that also has commands over keys");
 
-/// REPLICAOF. Whether anything has changed.
+/// Runs REPLICAOF. Returns whether anything changed.
 pub async fn replica_of(call: &Call, target: Option<PrimaryAddress>) -> Result<bool, Error> {
     if call.here(|shard, _| shard.holds_locks(call.socket)) {
         // It would wait for its own locks.
@@ -25,7 +25,7 @@ pub async fn replica_of(call: &Call, target: Option<PrimaryAddress>) -> Result<b
     Ok(change_role(&call.core, target).await)
 }
 
-/// Makes the node a replica of `target`, or a primary without one. Whether that is a change.
+/// Makes the node a replica of `target`, or a primary if `target` is `None`. Returns whether anything changed.
 pub async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>) -> bool {
     let wanted = target.clone();
     let begun = ask_replication(core, |answer| Control::BeginRoleChange { target: wanted, answer });
@@ -37,17 +37,18 @@ pub async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>)
     let done = ask_replication(core, |answer| Control::TakeRole { target, number, answer });
     done.await;
     core.with(|shard, io| shard.end_transaction(io, lock));
-    // Only now, as others may change the configuration, and that is not to keep keys locked.
+    // Done after unlocking, so that keys do not stay locked while this waits for another configuration change.
     configuration::set_primary(core, primary).await;
     ask_replication(core, Control::EndRoleChange).await;
     true
 }
 
 impl Shard {
-    /// The same for the replication executor. `reports`: it hears when that is done, or was no change.
+    /// Starts a role change for the control executor. With `reports`, notifies it when the change is done or was not
+    /// needed.
     pub fn begin_change(&mut self, target: Option<PrimaryAddress>, reports: bool) {
         let Some((core, tasks)) = self.executor() else {
-            return; // the executor is ending
+            return; // the executor is stopping
         };
         tasks.spawn(async move {
             change_role(&core, target).await;
@@ -65,7 +66,7 @@ impl Shard {
         }
     }
 
-    /// Whether a client's running block has locks.
+    /// Returns whether a client's running block holds locks.
     fn holds_locks(&mut self, socket: SocketId) -> bool {
         let connection = self.clients.get_mut(socket);
         connection.and_then(|connection| connection.client.block.running.as_ref()?.transaction).is_some()
