@@ -1,4 +1,5 @@
-//! SCRIPT and FUNCTION, as far as they concern the node: KILL and STATS ask all cores, and changes to the libraries take their place in the log.
+//! The node-wide parts of SCRIPT and FUNCTION: KILL and STATS query all shards, and library changes are written to the
+//! log.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -47,7 +48,8 @@ impl Shard {
         }
     }
 
-    /// The scripts of this core that have been running for a while, and for how long. Not those that are suspended for a moment, as any may be.
+    /// Returns this shard's long-running scripts with their running times. Briefly suspended scripts are excluded,
+    /// since any script may be one.
     fn long_scripts(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
         self.scripts.under_way.iter_mut().filter_map(|(_, status)| {
             let running = status.running_since?.elapsed();
@@ -55,7 +57,8 @@ impl Shard {
         })
     }
 
-    /// A killed script ends in its next turn. PING must succeed as soon as the kill is answered.
+    /// Stops counting killed scripts as busy. They end only in their next turn, but PING must succeed as soon as the
+    /// kill is answered.
     fn stop_counting_killed(&mut self, io: &mut ShardIo) {
         let killed = self.scripts.under_way.iter().filter(|(_, status)| status.is_killed).map(|(index, _)| index);
         for index in killed.collect::<Vec<_>>() {
@@ -64,7 +67,8 @@ impl Shard {
     }
 }
 
-/// Under the whole-node lock, so that each change is wholly before or behind a snapshot's cut and every other change.
+/// Changes the function libraries under the whole-node lock, so that the change is entirely before or after any
+/// snapshot cut or other change.
 async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     call.make_room(id)?;
     let lock = call.lock_all(Mode::Exclusive).await?;
@@ -78,7 +82,8 @@ async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     reply
 }
 
-/// For CLIENT PAUSE: waits until the scripts have ended that are running and may write, or the pause would be over. BUSY if one takes too long.
+/// For CLIENT PAUSE: waits until running scripts that may write have ended, or until the pause would be over. Fails
+/// with BUSY if a script takes too long.
 pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
     while call.here(|shard, _| shard.now()) < until_ms {
         let found = call.on_all(|shard, _| {
@@ -95,7 +100,7 @@ pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
     Ok(())
 }
 
-/// Ends all long scripts of one kind that have not written. OK if there was one.
+/// Kills all long-running scripts of one kind that have not written. Replies OK if there was one.
 async fn kill(call: Rc<Call>, kind: ScriptKind) -> Result<Out, Error> {
     let kill = move |(status, _): (&mut Status, Duration)| match *status {
         Status { is_from_primary: true, .. } => Err(FROM_PRIMARY),
@@ -115,7 +120,7 @@ async fn kill(call: Rc<Call>, kind: ScriptKind) -> Result<Out, Error> {
     call.ok()
 }
 
-/// FUNCTION STATS, with the function that has been running for longest.
+/// Runs FUNCTION STATS, reporting the longest-running function.
 async fn stats(call: Rc<Call>) -> Result<Out, Error> {
     let longest = call.on_all(|shard, _| {
         let functions = shard.long_scripts().filter(|(status, _)| status.kind == ScriptKind::Function);

@@ -1,4 +1,4 @@
-//! `redis.call`: which commands a script may use, and running them.
+//! `redis.call`: checks which commands a script may use, and runs them.
 
 use std::rc::Rc;
 
@@ -38,14 +38,14 @@ const WRITES_TOO_LARGE: Error =
     Error::text("OOM the writes of this script take more than script-max-memory in the replication log");
 
 impl Shard {
-    /// Runs an attempt for one time slice. `Ok`: it has ended.
+    /// Runs an attempt for one time slice. Returns `Ok` if the script has finished.
     pub(super) fn run_slice(
         &mut self,
         io: &mut ShardIo,
         invocation: &Invocation,
         attempt: &mut Attempt,
     ) -> Result<(), Need> {
-        // Not the script's doing, and not to be dropped with it.
+        // These changes are not the script's, and must not be dropped if it rolls back.
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
         }
@@ -58,7 +58,7 @@ impl Shard {
 
     fn run_events(&mut self, io: &mut ShardIo, invocation: &Invocation, attempt: &mut Attempt) -> Result<(), Need> {
         let Attempt { run, footprint, is_calling, denials } = attempt;
-        // Long scripts share one slice a tick.
+        // Long scripts share one slice per tick.
         let sharing = if footprint.was_suspended { self.scripts.waiting_for_turn + 1 } else { 1 };
         let slice = (SCRIPT_SLICE.as_nanos() as u64).div_ceil(sharing);
         let mut nanoseconds = 0;
@@ -86,7 +86,7 @@ impl Shard {
         Err(Need::Turn)
     }
 
-    /// `redis.acl_check_cmd`.
+    /// Runs `redis.acl_check_cmd`.
     fn check_for_script(&mut self, invocation: &Invocation, database: usize, call: ScriptCall<'_>) -> u64 {
         let mut out = Writer::new(call.reply, call.proto);
         match self.commands.lookup(&call.args) {
@@ -100,7 +100,8 @@ impl Shard {
         self.metrics.lap()
     }
 
-    /// Runs one command; the nanoseconds since the one before. Nothing has happened if it needs something.
+    /// Runs one command and returns the nanoseconds since the previous one. If it returns a `Need`, the command has had
+    /// no effect.
     fn call_for_script(
         &mut self,
         io: &mut ShardIo,
@@ -121,11 +122,11 @@ impl Shard {
             Handler::Server(server) => !answers_at_once(server) && !self.commands.is_help(id),
             Handler::Container => false,
         };
-        // Clients were paused while it was suspended: it waits for the end of that, and runs again.
+        // If clients were paused while the script was suspended, it waits for the pause to end and restarts.
         if is_task || self.gates.paused && writes && !footprint.wrote {
             self.claim_everything(footprint)?;
         }
-        // A task finds its keys itself, but in a cluster they are looked at first.
+        // A task finds its own keys, but in a cluster they must be checked first.
         let claims = !is_task || footprint.slots.is_some();
         let hash = if claims { self.claim_keys(invocation, footprint, id, command, &call.args)? } else { None };
         if let Some(slots) = &mut footprint.slots
@@ -134,7 +135,7 @@ impl Shard {
             self.metrics.stats.record_rejected(id.index());
             return Ok(self.fail_call(call, &error));
         }
-        // One whose arguments name no key fails, and leaves nothing that would keep the node's state from changing.
+        // A write without a key fails, and must not make the script count as having written.
         footprint.wrote |= writes && footprint.holds_anything();
         if self.gates.monitors && monitor::is_shown(command.flags) {
             let line = self.monitor_line(footprint.database, Source::Script, id, &call.args);
@@ -160,7 +161,8 @@ impl Shard {
         }
     }
 
-    /// The order of the checks is Redis's. A script that has written is not stopped halfway by the node's state.
+    /// Checks that a script may call a command, in the same order as Redis. The node's state never stops a script that
+    /// has already written.
     fn may_call(
         &mut self,
         invocation: &Invocation,
@@ -244,11 +246,11 @@ impl Shard {
         data: &Call,
         call: &mut ScriptCall<'_>,
     ) -> u64 {
-        let most_bytes = self.dispatch.most_reply_bytes;
-        self.dispatch.most_reply_bytes = most_bytes.min(self.config.script_max_memory as usize);
+        let max_bytes = self.dispatch.most_reply_bytes;
+        self.dispatch.most_reply_bytes = max_bytes.min(self.config.script_max_memory as usize);
         let response =
             self.with_script_log(footprint, call.replicates, |shard| shard.run_handler(data, &call.args, call.reply));
-        self.dispatch.most_reply_bytes = most_bytes;
+        self.dispatch.most_reply_bytes = max_bytes;
         self.metrics.record(data.id, &response);
         self.metrics.stats.counters.nested_commands += 1;
         self.metrics.stats.counters.nested_nanos += response.nanoseconds;
@@ -271,7 +273,8 @@ impl Shard {
         response.nanoseconds
     }
 
-    /// What `work` logs belongs to the script's block. Unless it `replicates`, that is only what has expired.
+    /// Runs `work` with its log entries directed into the script's block. Unless `replicates`, only expiries are
+    /// logged.
     #[inline]
     fn with_script_log<R>(
         &mut self,
@@ -287,7 +290,7 @@ impl Shard {
         result
     }
 
-    /// PUBLISH and SPUBLISH: the message leaves when the script has ended.
+    /// Runs PUBLISH or SPUBLISH, deferring the message until the script has ended.
     fn publish_later(
         &mut self,
         footprint: &mut Footprint,
@@ -312,7 +315,7 @@ impl Shard {
         nanoseconds
     }
 
-    /// A command that needs only a session, such as PING and SELECT.
+    /// Runs a command that needs only a session, such as PING or SELECT.
     fn run_session_call(
         &mut self,
         io: &mut ShardIo,
@@ -324,7 +327,7 @@ impl Shard {
         let mut client = self.scripts.client.take().unwrap_or_else(|| {
             let mut client =
                 Client::new(0, NOBODY, Ends { peer: None, local: None }, None, Session::internal(), self.now_ms);
-            // It has no socket to be flushed.
+            // It has no socket to flush.
             (client.output.queued, client.session.modes.in_block) = (true, true);
             Box::new(client)
         });
@@ -344,7 +347,7 @@ fn answers_at_once(server: Server) -> bool {
     matches!(server, Command | Echo | LastSave | Lolwut | Ping | PubSub | Publish | Select | Spublish | Time)
 }
 
-/// Runs the pending call of a script that has the whole node: one that asks other cores, such as KEYS.
+/// Runs a pending call that queries other shards, such as KEYS. The script holds the whole-node lock.
 pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, attempt: &mut Attempt, id: CommandId) {
     let (mut call, footprint) = (attempt.run.call(), &mut attempt.footprint);
     let origin = Origin { database: footprint.database as u16, proto: call.proto, ..invocation.origin };

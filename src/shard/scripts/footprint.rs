@@ -1,9 +1,11 @@
-//! What an attempt to run a script holds and has done, and how that is committed or rolled back.
+//! A script's footprint: the keys, locks and effects of one attempt, and how they are committed or rolled back.
 //!
 //! Invariants
-//! - while the script runs, each key that it has touched is locked by it, or is this core's and free; while it is suspended, all are locked
-//! - until it has the whole node, each key that it has changed has a before-image, and nobody has been told of anything
-//! - an attempt that has the whole node is never rolled back
+//! - While the script runs, each key that it has touched is either locked by it, or local and unlocked. While it is
+//!   suspended, all are locked.
+//! - Until it holds the whole node, each key that it has changed has a before-image, and none of its effects are
+//!   visible.
+//! - An attempt that holds the whole node is never rolled back.
 
 use hashbrown::HashMap;
 
@@ -22,9 +24,9 @@ use crate::tracking::Reader;
 use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
-/// A footprint with room for more keys than this is not kept for the next script.
+/// A footprint with capacity for more keys than this is not reused for the next script.
 const KEPT_KEYS: usize = 4096;
-/// Nor is a longer key.
+/// The longest key whose hash is cached in `last_key`.
 const KEPT_KEY_BYTES: usize = 256;
 
 /// A key's database and hash.
@@ -34,37 +36,37 @@ type Name = (usize, u64);
 pub(super) struct Footprint {
     /// The selected database.
     pub database: usize,
-    /// The time for all its commands.
+    /// The time that all its commands see.
     pub now_ms: u64,
-    /// What TIME answers. It stands still as in Redis 7.2, but only for a time slice, so that a loop that waits for it ends.
+    /// The reply to TIME. It is frozen as in Redis 7.2, but only for one time slice, so that a loop waiting on it ends.
     pub time_us: Option<u64>,
-    /// Memory was above `maxmemory` when it began, and it has not said that it accepts that.
+    /// Whether memory was above `maxmemory` at the start and the script lacks `allow-oom`.
     pub is_out_of_memory: bool,
-    /// It has called a command that writes.
+    /// Whether it has called a write command.
     pub wrote: bool,
     pub tells_of_unsaved: bool,
-    /// Somebody gets what it has published.
+    /// Whether a message that it published has subscribers.
     pub has_receivers: bool,
     pub log: LogBlock,
-    /// In cluster mode, unless it comes from the primary.
+    /// The slots that it uses. Set in cluster mode, unless the script comes from the primary.
     pub slots: Option<ScriptSlots>,
 
     has_everything: bool,
     pub was_suspended: bool,
-    /// It has passed `busy-reply-threshold`.
+    /// Whether it has passed `busy-reply-threshold`.
     pub is_busy: bool,
-    /// The keys at hand; with the whole node only those of other cores.
+    /// The keys that it has claimed. When it holds the whole node, only those of other shards.
     keys: HashMap<Name, Key>,
-    /// The key that was named last, and its hash: most calls are on the key of the one before.
+    /// The most recent key and its hash. Most calls use the same key as the previous call.
     last_key: Option<(Vec<u8>, KeyHash)>,
-    /// The databases of those. A lock is for a key in all databases.
+    /// The databases of `keys`. A lock covers a key in all databases.
     databases: Vec<usize>,
-    /// What it has to lock on this core before it is suspended.
+    /// The local keys that it must lock before it is suspended.
     unlocked: Claims,
     tickets: Vec<Ticket>,
     /// The transaction under which it began.
     transaction: Option<usize>,
-    /// Those that have brought undeclared keys, in their order.
+    /// The transactions that fetched undeclared keys, in order.
     fetches: Vec<usize>,
 
     images: Vec<BeforeImage>,
@@ -74,16 +76,16 @@ pub(super) struct Footprint {
 
 #[derive(Clone, Copy, Default)]
 struct Key {
-    /// The transaction that has checked it out.
+    /// The transaction that checked the key out.
     transaction: Option<usize>,
     was_read: bool,
     has_image: bool,
 }
 
-/// What others are told when it is certain that the attempt stands.
+/// A side effect that is deferred until the attempt commits.
 pub(super) enum Effect {
     KeyChanges(Changes),
-    /// Of keys of other cores.
+    /// Changes to keys borrowed from other shards.
     BorrowedKeyChanges(Changes),
     Publish {
         kind: Kind,
@@ -91,15 +93,15 @@ pub(super) enum Effect {
         payload: Vec<u8>,
     },
     MonitorLine(Out),
-    /// A command of a client with client-side caching.
+    /// A read by a client with client-side caching.
     TrackedRead(Call, OwnedArgs, Reader),
 }
 
-/// Keys of other cores that a call needs.
+/// Keys of other shards that a call needs.
 pub(super) struct Fetch {
     pub plan: Plan,
     pub keys: Fetched,
-    /// The script holds their locks already.
+    /// Whether the script already holds their locks.
     are_locked: bool,
 }
 
@@ -118,15 +120,15 @@ impl Footprint {
         self.untold.push(effect);
     }
 
-    /// The script's earlier writes make the tracking table forget their keys only at the commit. A read that follows
-    /// them is remembered again after that.
+    /// Defers a tracked read so that it is recorded again after the commit. The script's earlier writes remove their
+    /// keys from the tracking table only then.
     pub fn repeat_read_after_changes(&mut self, call: &Call, args: &Args<'_>, reader: Reader) {
         if self.wrote && !self.untold.is_empty() {
             self.defer(Effect::TrackedRead(*call, args.to_owned(), reader));
         }
     }
 
-    /// Whether it is more than is kept for a rollback.
+    /// Returns whether the footprint exceeds the limits on rollback state.
     pub fn is_too_large(&self) -> bool {
         self.untold_bytes > SCRIPT_UNTOLD_BYTES || self.keys.len() > SCRIPT_KEYS || self.fetches.len() >= SCRIPT_FETCHES
     }
@@ -144,7 +146,7 @@ impl Footprint {
         keys.0.into_iter().for_each(|name| self.add(name, Some(transaction)));
     }
 
-    /// Its locks on this core, and the transactions that have its others.
+    /// Returns its locks on this shard, and the transactions that hold its other locks.
     pub fn locks(&self) -> (&[Ticket], impl Iterator<Item = usize>) {
         (&self.tickets, self.transaction.iter().chain(&self.fetches).copied())
     }
@@ -175,7 +177,7 @@ impl Footprint {
 }
 
 impl Shard {
-    /// The footprint that an attempt begins with. `None` if it has to wait for its declared keys.
+    /// Creates the footprint for a new attempt. Returns `None` if the script must wait for its declared keys.
     pub(super) fn begin_footprint(
         &mut self,
         invocation: &Invocation,
@@ -209,7 +211,7 @@ impl Shard {
         Some(footprint)
     }
 
-    /// Whether a key is this core's and free. Then it is the script's.
+    /// Claims a key for the script if it is local and unlocked. Returns whether it did.
     fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
         let is_free = self.slots.core_of(hash.slot) == self.id
             && self.transactions.locks().is_free(lock_key(hash), Mode::Exclusive);
@@ -219,7 +221,7 @@ impl Shard {
         is_free
     }
 
-    /// Whether the whole node can be had without asking or waiting for anybody.
+    /// Returns whether the whole node can be claimed without messages or waiting.
     fn is_alone(&self) -> bool {
         self.slots.cores() == 1 && !self.gates.locks && !self.gates.paused
     }
@@ -236,7 +238,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Makes sure that a command's keys are at hand, and that what it does can be undone. Returns the hash of its single key, if that was computed.
+    /// Ensures that a command's keys are available and that its changes can be undone. Returns the hash of its single
+    /// key, if that was computed.
     pub(super) fn claim_keys(
         &mut self,
         invocation: &Invocation,
@@ -250,7 +253,7 @@ impl Shard {
         }
         let (mut need, mut single) = (None, None);
         match self.dispatch.route(id) {
-            // MOVE has its one key in two databases.
+            // MOVE uses its one key in two databases.
             Route::One(index) if command.name != "move" => {
                 let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
                 let (db, key) = (footprint.database, args.get(index.into()));
@@ -292,7 +295,7 @@ impl Shard {
                     let plan = Plan::new(&self.slots, invocation.origin.socket).for_client_of(invocation.core);
                     Need::Keys(Box::new(Fetch { plan, keys: Fetched::default(), are_locked }))
                 };
-                // Keys that need a lock and keys that do not come in two fetches.
+                // Keys that need a lock and keys that do not are fetched separately.
                 if let Need::Keys(fetch) = need.get_or_insert_with(new)
                     && fetch.are_locked == are_locked
                 {
@@ -316,7 +319,8 @@ impl Shard {
         hash
     }
 
-    /// Keeps what a key is now, if the next command may change it. Where that costs more than the whole node does, claims that.
+    /// Saves a key's before-image if the next command may change it. If that would cost more than locking the whole
+    /// node, claims the node instead.
     fn take_image(
         &mut self,
         footprint: &mut Footprint,
@@ -337,7 +341,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Others are about to run: the script locks what it has touched.
+    /// Locks the keys that the script has touched, because other commands are about to run.
     pub(super) fn suspend(
         &mut self,
         io: &mut ShardIo,
@@ -348,12 +352,12 @@ impl Shard {
         footprint.was_suspended = true;
         if !footprint.unlocked.is_empty() {
             let Some(ticket) = self.try_lock(&footprint.unlocked) else {
-                unreachable!("nothing is locked on a core while a script runs there");
+                unreachable!("no lock is taken on a shard while a script runs there");
             };
             footprint.tickets.push(ticket);
             footprint.unlocked.clear();
         }
-        // A command over all keys finds them with their owners.
+        // A command over all keys expects each key to be on its owner.
         let is_task = matches!(need, Need::Task(_));
         if footprint.has_everything && (is_task || footprint.is_too_large()) {
             self.tell_effects(io, invocation, footprint);
@@ -363,7 +367,7 @@ impl Shard {
         }
     }
 
-    /// The attempt stands. Returns whether its reply tells of writes that are not on disk.
+    /// Commits the attempt. Returns whether its reply reveals writes that are not on disk.
     pub(super) fn commit(&mut self, io: &mut ShardIo, invocation: &Invocation, mut footprint: Box<Footprint>) -> bool {
         let log = std::mem::take(&mut footprint.log);
         if invocation.in_block {
@@ -371,7 +375,7 @@ impl Shard {
         } else {
             self.data.log.enter_block(log);
         }
-        // Its keys are marked with batches of the log that have left without its writes.
+        // Its keys are marked with log batches that were closed without its writes.
         if footprint.was_suspended && footprint.wrote {
             self.note_unsaved();
         }
@@ -386,7 +390,7 @@ impl Shard {
     }
 
     pub(super) fn roll_back(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
-        assert!(!footprint.has_everything, "who has the whole node meets no conflict");
+        assert!(!footprint.has_everything, "a script that holds the whole node is never rolled back");
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).restore(image);
         }
@@ -405,7 +409,7 @@ impl Shard {
                     for (change, key) in changes.iter() {
                         let known = footprint.keys.get(&(change.db.into(), change.hash.hash));
                         let Some(transaction) = known.and_then(|known| known.transaction) else {
-                            unreachable!("a borrowed key has come with a transaction");
+                            unreachable!("every borrowed key belongs to a transaction");
                         };
                         self.note_for_owner(transaction, change, key);
                     }
@@ -423,7 +427,8 @@ impl Shard {
     }
 
     fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
-        // The last first: a key that came under an earlier one's lock is home before that is released.
+        // Release in reverse order, so that a key fetched under an earlier lock is returned before that lock is
+        // released.
         while let Some(transaction) = footprint.fetches.pop().or_else(|| footprint.transaction.take()) {
             self.end_transaction(io, transaction);
         }

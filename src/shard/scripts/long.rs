@@ -2,9 +2,10 @@
 //!
 //! - While a long script holds locks, requests for all keys wait outside the lock queues, so other clients do not queue
 //!   after them (`transactions/deferred.rs`).
-//! - While a script is past `busy-reply-threshold`, PING is refused on every shard, so Sentinels treat the node as a busy Redis.
-//! - Sentinels then replace a primary, and cannot demote it before the script ends. Such a primary refuses writes, which
-//!   would all be lost.
+//! - While a script is past `busy-reply-threshold`, PING is refused on every shard, so Sentinels treat the node as a
+//!   busy Redis.
+//! - Sentinels then replace a primary, and cannot demote it before the script ends. Such a primary refuses writes,
+//!   which would all be lost.
 //!
 //! Invariant: the counters change before the shards are notified, and before the script's reply leaves.
 
@@ -17,7 +18,7 @@ use crate::shard::role::Role;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::{Notice, Shard, ShardIo};
 
-/// How the current attempt of a script affects the node.
+/// How the current attempt of a script affects the rest of the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Unnoticed,
@@ -65,7 +66,7 @@ impl LongScripts {
 }
 
 impl Shard {
-    /// Moves the script at `index` of `Scripts::under_way` to `stage`. Called after each time slice of a busy script.
+    /// Moves the script at `index` of `Scripts::pending` to `stage`. Called after each time slice of a busy script.
     pub(super) fn set_script_stage(&mut self, io: &mut ShardIo, index: usize, stage: Stage) {
         if stage == Stage::Busy && self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes()) > 0 {
             self.shared.long_scripts.is_watched.store(true, Ordering::Relaxed);
@@ -89,7 +90,7 @@ impl Shard {
         }
     }
 
-    /// A long script has ended or has become busy.
+    /// Updates the gates and deferred work after a long script has ended or become busy.
     pub(in crate::shard) fn on_long_scripts_changed(&mut self, io: &mut ShardIo) {
         self.set_gates();
         self.queue_deferred(io);

@@ -1,16 +1,17 @@
-//! EVAL and FCALL at work: where a script runs, and how it stays atomic. The interpreter is in [`crate::script`].
-//! Those who wait for a long script are refused in `transactions/busy.rs`.
+//! Execution of EVAL and FCALL: where a script runs and how it stays atomic. The interpreter is in [`crate::script`].
+//! Commands that wait for a long script are refused in `transactions/busy.rs`.
 //!
-//! A script runs on the core that has all its declared keys, without a lock; if they are on several, on its client's core with the keys checked out. It
-//! locks what it has touched only when it is suspended: to fetch an undeclared key from another core, or because its time slice is over. It never waits
-//! for a lock while it holds one. Where a key is somebody else's, its writes are undone and it runs again under the whole-node lock; if it has
-//! to queue for that, it first tries once more without.
+//! A script runs without locks on the shard that owns all its declared keys. If they are on several shards, it runs on
+//! its client's shard with the keys checked out. It locks the keys it has touched only when it is suspended, either to
+//! fetch an undeclared key from another shard or because its time slice is over. It never waits for a lock while
+//! holding one. If a key is already locked, the script's writes are undone and it restarts under the whole-node lock.
+//! If it had to queue for that lock, it first tries once more without it.
 //!
-//! Guarantees
-//! - scripts are strictly serialisable with all other commands, and run in their place in a pipeline
-//! - nobody sees anything of an attempt that is undone: no write, message, keyspace event or MONITOR line
-//! - a script's writes enter the log as one block; time stands still for its keys
-//! - a script gives way to others after a [`SCRIPT_SLICE`](super::limits::SCRIPT_SLICE)
+//! Invariants
+//! - Scripts are strictly serialisable with all other commands, and keep their order in a pipeline.
+//! - A rolled-back attempt is invisible: no write, message, keyspace event or MONITOR line escapes.
+//! - A script's writes are logged as one block, and time is frozen for its keys.
+//! - A script yields after a [`SCRIPT_SLICE`](super::limits::SCRIPT_SLICE).
 
 pub mod admin;
 mod calls;
@@ -51,15 +52,15 @@ const NOT_READ_ONLY: Error = Error::text("ERR Can not execute a script with writ
 
 pub struct Scripts {
     engine: Engine,
-    /// Those that wait or are suspended on this core.
+    /// The scripts that are waiting or suspended on this shard.
     under_way: Slab<suspended::Status>,
-    /// How many of them go on in the next tick.
+    /// Number of scripts that resume in the next tick.
     waiting_for_turn: u64,
-    /// Of the last script, kept for its memory.
+    /// The last script's footprint, kept for reuse.
     spare: Option<Box<Footprint>>,
-    /// What commands without keys run under when a script calls them.
+    /// The pseudo-client under which a script's keyless commands run.
     client: Option<Box<Client>>,
-    /// DEBUG SET-DISABLE-DENY-SCRIPTS, by which test suites let scripts call DEBUG PROTOCOL and SLEEP.
+    /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS, which test suites use to let scripts call DEBUG PROTOCOL and SLEEP.
     pub may_debug: bool,
 }
 
@@ -81,7 +82,7 @@ impl Scripts {
         self.engine.set_memory_limit(config.script_max_memory as usize);
     }
 
-    /// Frees what is no longer needed; part of housekeeping.
+    /// Frees unused interpreter state. Part of housekeeping.
     pub fn tend(&mut self) {
         self.engine.tend();
     }
@@ -90,7 +91,7 @@ impl Scripts {
         self.engine.memory_bytes()
     }
 
-    /// The libraries of a snapshot.
+    /// Compiles the function libraries of a snapshot.
     pub fn compile_libraries(&mut self, codes: &[Vec<u8>]) -> Result<Libraries, Error> {
         self.engine.compile_libraries(codes.iter().map(Vec::as_slice))
     }
@@ -99,7 +100,7 @@ impl Scripts {
         self.under_way.is_empty()
     }
 
-    /// What the node's state is held against for a command. For a script that depends on its flags.
+    /// Returns the traits to check against the node's state for a command. For a script, they depend on its flags.
     #[inline]
     pub fn traits(&mut self, command: &Command, args: &Args<'_>) -> Traits {
         match source_of(command).and_then(|source| self.engine.program(source, args.get(1)).ok()) {
@@ -109,18 +110,18 @@ impl Scripts {
     }
 }
 
-/// A call of a script: what stays the same if it has to run again.
+/// The parts of a script call that stay the same across attempts.
 struct Invocation {
-    /// The client's core.
+    /// The client's shard.
     core: ExecutorId,
     origin: Origin,
-    /// Whose commands it runs, if that user is restricted.
+    /// The ACL user that its commands run as, if that user is restricted.
     user: Option<Rc<User>>,
     id: CommandId,
     program: Program,
     keys: usize,
     traits: Traits,
-    /// It is part of a MULTI block, which holds the whole-node lock.
+    /// Whether it is part of a MULTI block, which holds the whole-node lock.
     in_block: bool,
 }
 
@@ -128,21 +129,21 @@ struct Invocation {
 struct Attempt {
     run: Run,
     footprint: Box<Footprint>,
-    /// Its last call is still to be run.
+    /// Whether its latest `redis.call` has yet to run.
     is_calling: bool,
-    /// For ACL LOG.
+    /// The denials to report in ACL LOG.
     denials: Vec<Denial>,
 }
 
-/// What an attempt cannot go on without.
+/// What an attempt needs before it can continue.
 enum Need {
     /// Another time slice.
     Turn,
-    /// Keys of other cores.
+    /// Keys of other shards.
     Keys(Box<footprint::Fetch>),
     /// The whole-node lock.
     Everything,
-    /// A command that asks other cores.
+    /// A task for a command that queries other shards.
     Task(CommandId),
 }
 
@@ -155,16 +156,17 @@ enum Scope {
 
 /// How far a script has got.
 enum Progress {
-    /// It begins, or begins again, when it has these locks.
+    /// It starts, or restarts, once it holds these locks.
     Waits(Scope),
     Suspended(Attempt, Need),
-    /// As with PUBLISH, its reply waits until all cores have its messages: the client's next ones may leave from another core.
+    /// As with PUBLISH, the reply waits until all shards have its messages, because the client's next message may be
+    /// published from another shard.
     Delivering(Ending),
     Ended(Ending),
 }
 
 enum Ending {
-    /// With its reply, and whether that tells of writes that are not on disk.
+    /// The script ran. `run` holds its reply, which may reveal writes that are not on disk.
     Ran {
         run: Run,
         tells_of_unsaved: bool,
@@ -174,7 +176,7 @@ enum Ending {
 }
 
 impl Ending {
-    /// What the script was denied, if anything.
+    /// Takes the script's ACL denials, if any.
     fn take_denials(&mut self) -> Option<Vec<Denial>> {
         match self {
             Ending::Ran { denials, .. } if !denials.is_empty() => Some(std::mem::take(denials)),
@@ -184,7 +186,7 @@ impl Ending {
 }
 
 impl Shard {
-    /// EVAL, EVALSHA, FCALL and their read-only forms, on the client's core.
+    /// Runs EVAL, EVALSHA, FCALL or a read-only variant. Called on the client's shard.
     pub(super) fn eval(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let in_block = client.session.modes.in_block;
         if in_block {
@@ -226,13 +228,13 @@ impl Shard {
         self.hold_back(io, client);
     }
 
-    /// A script travels in a batch of its own.
+    /// Returns whether a batch holds a script, which always travels alone.
     #[inline]
     pub(super) fn is_script(&self, batch: &Batch) -> bool {
         matches!(&batch.requests[..], [only] if source_of(self.commands.get(only.command)).is_some())
     }
 
-    /// A script of another core's client, whose declared keys are all here.
+    /// Runs a script from another shard's client whose declared keys are all here.
     pub(super) fn on_script(&mut self, io: &mut ShardIo, from: ExecutorId, batch: Box<Batch>) {
         self.metrics.begin_command();
         let (started, request) = (self.metrics.command_began(), batch.requests[0]);
@@ -248,7 +250,7 @@ impl Shard {
         self.answer_script(io, from, batch, started, ending);
     }
 
-    /// The one core that has all declared keys, if there are any.
+    /// Returns the shard that owns all the declared keys, if there is one.
     fn core_of_script(&self, id: CommandId, args: &Args<'_>) -> Option<ExecutorId> {
         if self.slots.has_all(self.id) {
             return Some(self.id);
@@ -258,7 +260,8 @@ impl Shard {
         cores.next().filter(|first| cores.all(|core| core == *first))
     }
 
-    /// The client waits for its script's reply, which comes in this batch. A script may touch any key, so nothing else of the client runs meanwhile.
+    /// Pauses the client and returns the batch that will carry its script's reply. A script may touch any key, so no
+    /// other command of the client runs meanwhile.
     fn await_script(&mut self, client: &mut Client, core: ExecutorId, id: CommandId, args: &Args<'_>) -> Box<Batch> {
         let sequence = client.output.replies.wait(core, client.output.muted);
         client.paused_by.add(if client.session.modes.in_block { PauseReason::TASK } else { PauseReason::BARRIER });
@@ -281,7 +284,7 @@ impl Shard {
         if self.scripts.under_way.len() >= SCRIPTS_UNDER_WAY && !origin.applied {
             return Err(Error::text("ERR Too many scripts are waiting"));
         }
-        // Which of two errors comes first is as in Redis.
+        // The precedence of these two errors is as in Redis.
         let keys = key_count(command, args);
         let is_malformed_sha = matches!(source, Source::Sha) && args.get(1).len() != 40;
         if !matches!(source, Source::Function) && !is_malformed_sha {
@@ -292,7 +295,7 @@ impl Shard {
         Ok(Invocation { core, origin, user, id, program, keys: keys?, traits, in_block })
     }
 
-    /// Runs a script as far as it gets without waiting.
+    /// Runs a script as far as it can get without waiting.
     fn begin_script(&mut self, io: &mut ShardIo, invocation: &Invocation, args: &Args<'_>) -> Progress {
         if invocation.in_block {
             return self.attempt(io, invocation, args, Scope::Everything, None);
@@ -303,7 +306,8 @@ impl Shard {
         self.attempt(io, invocation, args, Scope::DeclaredKeys, None)
     }
 
-    /// Begins an attempt. `transaction` holds the locks of `scope`; without one, a block does, or nobody.
+    /// Begins an attempt. `transaction` holds the locks of `scope`. Without it, either a MULTI block holds them or none
+    /// are held.
     fn attempt(
         &mut self,
         io: &mut ShardIo,
@@ -432,13 +436,13 @@ impl Shard {
         }
     }
 
-    /// The log of the MULTI block that a script is part of, which the script goes on with.
+    /// Takes the log of the enclosing MULTI block, which the script continues.
     fn log_of_block(&mut self, invocation: &Invocation) -> LogBlock {
         if invocation.in_block { self.data.log.leave_block() } else { LogBlock::default() }
     }
 }
 
-/// How a command names its script, if it runs one.
+/// Returns how a command identifies its script, if it runs one.
 #[inline]
 fn source_of(command: &Command) -> Option<Source> {
     match command.handler {
@@ -449,7 +453,8 @@ fn source_of(command: &Command) -> Option<Source> {
     }
 }
 
-/// A script with flags says beforehand what it does. One without may write, and is refused only when it does.
+/// Returns a script's traits. A script with flags declares its behaviour. One without flags may write, and is refused
+/// only when it does.
 fn traits_of(command: &Command, program: &Program) -> Traits {
     let base = command.flags.without(Flags::STALE);
     let Some(script) = program.flags() else { return Traits::of_flags(base) };

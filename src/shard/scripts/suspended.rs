@@ -1,5 +1,5 @@
-//! Scripts that do not end at once: they wait for locks, for keys of other cores, or for their next time slice. One that runs for longer than
-//! `busy-reply-threshold` has those who wait for its locks refused.
+//! Suspended scripts: those that wait for locks, for keys of other shards, or for their next time slice. Once a script
+//! runs longer than `busy-reply-threshold`, commands that wait for its locks are refused.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -23,18 +23,18 @@ use crate::shard::{Notice, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
 
-/// A script that is under way.
+/// A script that is waiting or suspended.
 pub struct Job {
     invocation: Invocation,
-    /// Its request, and the way back for its reply.
+    /// Its request. The same batch carries the reply back.
     batch: Box<Batch>,
-    /// Clock ticks.
+    /// Start time, in clock ticks.
     started: u64,
-    /// Its place in `Scripts::under_way`.
+    /// Its index in `Scripts::pending`.
     status: usize,
-    /// How many of its locks are marked as busy.
+    /// Number of its locks that are marked busy.
     busy_locks: usize,
-    /// What its transaction is for, while it waits for one.
+    /// The purpose of the transaction that it is waiting for, if any.
     awaits: Option<Awaited>,
     has_retried: bool,
 }
@@ -44,7 +44,7 @@ enum Awaited {
     Keys(Attempt, Fetched),
 }
 
-/// What SCRIPT KILL and FUNCTION STATS know of it.
+/// The state of a script that SCRIPT KILL and FUNCTION STATS see.
 pub(super) struct Status {
     pub kind: ScriptKind,
     /// For FUNCTION STATS; empty for an EVAL.
@@ -59,17 +59,18 @@ pub(super) struct Status {
 }
 
 impl Job {
-    /// What may have its transaction put off by a pause. A script that has begun goes on.
+    /// Returns the traits by which a pause may postpone its transaction. A script that has started is not postponed.
     pub fn traits(&self) -> Traits {
         if self.is_fetching() { Traits::default() } else { self.invocation.traits }
     }
 
-    /// It holds locks, so its transaction must not wait for any.
+    /// Returns whether it is fetching keys. It then holds locks, so its transaction must not wait for any.
     pub fn is_fetching(&self) -> bool {
         matches!(self.awaits, Some(Awaited::Keys(..)))
     }
 
-    /// Each script has one more attempt without the whole-node lock, if it has had to queue for that.
+    /// Returns whether it may retry without the whole-node lock, which each script may do once after queueing for that
+    /// lock.
     pub fn may_retry(&self) -> bool {
         !self.has_retried
     }
@@ -103,7 +104,7 @@ impl Shard {
         self.go_on_with_script(io, Box::new(job), progress);
     }
 
-    /// The transaction that a script has waited for has its locks, or was refused.
+    /// Continues a script whose transaction has acquired its locks or was refused.
     pub(in crate::shard) fn on_script_transaction(
         &mut self,
         io: &mut ShardIo,
@@ -121,7 +122,7 @@ impl Shard {
                 self.resume_script(io, &job, attempt)
             }
             (Some(Awaited::Keys(attempt, _)), Err(_)) => self.restart(io, attempt),
-            (None, _) => unreachable!("a script says what its transaction is for"),
+            (None, _) => unreachable!("a waiting script records the purpose of its transaction"),
         };
         self.go_on_with_script(io, job, progress);
     }
@@ -141,7 +142,7 @@ impl Shard {
         self.metrics.begin_command();
         job.started = self.metrics.command_began();
         let args = job.batch.args(&job.batch.requests[0]);
-        // It may have been replaced or deleted meanwhile.
+        // The function may have been replaced or deleted meanwhile.
         if self.scripts.under_way[job.status].kind == ScriptKind::Function {
             let Invocation { core, origin, id, in_block, .. } = job.invocation;
             match self.invoke(core, origin, job.invocation.user.clone(), id, &args, in_block) {
@@ -221,7 +222,7 @@ impl Shard {
         }
     }
 
-    /// Gets a suspended script what it needs, and resumes it then.
+    /// Obtains what a suspended script needs, then resumes it.
     fn provide(&mut self, io: &mut ShardIo, mut job: Box<Job>, mut attempt: Attempt, need: Need) {
         if let Need::Keys(fetch) = need {
             self.metrics.stats.counters.script_fetches += 1;
@@ -232,7 +233,7 @@ impl Shard {
         let Some((core, tasks)) = self.executor() else { return };
         self.scripts.waiting_for_turn += 1;
         tasks.spawn(async move {
-            // Also before a task, which may well end without having waited for anything.
+            // Yield before a task too, since the task may finish without ever waiting.
             core.tasks.turn().await;
             if let Need::Task(id) = need {
                 calls::run_task(&core, &job.invocation, &mut attempt, id).await;
@@ -297,7 +298,7 @@ impl Shard {
         self.set_script_stage(io, job.status, Stage::Busy);
     }
 
-    /// An attempt is over.
+    /// Clears a script's long-running state when an attempt ends.
     fn end_busy(&mut self, io: &mut ShardIo, job: &mut Job) {
         self.set_script_stage(io, job.status, Stage::Unnoticed);
         self.scripts.under_way[job.status].running_since = None;
