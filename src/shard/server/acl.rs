@@ -1,4 +1,5 @@
-//! The ACL family. Users change as the configuration does: on the first shard, one change after the other, and on every core before the reply leaves.
+//! The ACL command family. User changes work like configuration changes: they are serialised on the first shard, and
+//! reach every shard before the reply is sent.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -45,7 +46,7 @@ impl Shard {
         }
     }
 
-    /// The subcommands that this core's copy of the users answers.
+    /// Answers the subcommands that only read this shard's copy of the users.
     fn acl_query(&self, client: &Client, name: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
         let users = &self.access.users;
         match (name, args.len()) {
@@ -97,7 +98,8 @@ impl Shard {
     }
 }
 
-/// Makes the change that `plan` derives from the users as they are in its turn. How many users it has removed.
+/// Applies the change that `plan` derives from the current users, under the configuration lock. Returns the number of
+/// users removed.
 async fn change(call: &Call, plan: fn(&Shard, &Args<'_>) -> Result<Change, Error>) -> Result<usize, Error> {
     let (args, asking) = (call.args.clone(), call.client_id);
     let made = in_turn(&call.core, move |core| async move {
@@ -105,7 +107,7 @@ async fn change(call: &Call, plan: fn(&Shard, &Args<'_>) -> Result<Change, Error
         let removed = change.removed.clone();
         let _hold = hold_moves(&core).await;
         on_all(&core, move |shard, io| shard.change_users(io, &change, Some(asking))).await;
-        // A Sentinel rewrites its file by itself, from the configuration that its executor has.
+        // A Sentinel rewrites its own file from the control executor's copy of the configuration.
         if let Some(config) = core.with(|shard, _| shard.is_sentinel().then(|| configuration::with_users(shard))) {
             configuration::spread(&core, config).await;
         }
@@ -182,7 +184,7 @@ async fn log(call: Rc<Call>) -> Result<Out, Error> {
         3 => Some(int(args.get(2))?.max(0)),
         _ => return Err(Error::subcommand_syntax(&args)),
     };
-    // In turn, or a second reader would miss the entries that are on their way for the first.
+    // Take the lock, or a second reader would miss the entries in transit for the first.
     let reply = in_turn(&call.core, move |core| async move {
         let recent = on_all(&core, |shard, _| std::mem::take(&mut shard.access.recent)).await;
         let mut out = Out::default();

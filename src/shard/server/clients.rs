@@ -1,4 +1,4 @@
-//! The CLIENT family, with READONLY and READWRITE. What concerns other clients asks every core.
+//! The CLIENT command family, plus READONLY and READWRITE. Subcommands about other clients query every shard.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -44,7 +44,7 @@ impl Shard {
         }
     }
 
-    /// The subcommands that read or set something of the asking client itself.
+    /// Runs the subcommands that read or set an attribute of the calling client.
     fn client_attribute(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>, out: &mut Out) -> Outcome {
         let mut writer = Writer::new(out, client.session.proto);
         match self.commands.get(id).name {
@@ -105,7 +105,7 @@ impl Shard {
         };
         match mode {
             ReplyMode::On => {
-                // A SKIP before it in the same block is for what follows the block, as in Redis.
+                // As in Redis, an earlier SKIP in the same block applies to the command after the block.
                 if !(client.session.modes.in_block && client.session.reply_mode == ReplyMode::Skip) {
                     client.session.reply_mode = ReplyMode::On;
                 }
@@ -117,7 +117,7 @@ impl Shard {
             }
             ReplyMode::Off => {
                 client.session.reply_mode = ReplyMode::Off;
-                // As in Redis, that holds for the rest of a block as well.
+                // As in Redis, this also applies to the rest of a block.
                 client.output.muted |= client.session.modes.in_block;
             }
             ReplyMode::Skip if client.session.reply_mode == ReplyMode::Off => {}
@@ -125,7 +125,7 @@ impl Shard {
         }
     }
 
-    /// What CLIENT LIST shows of a client. `input` is the length of its unparsed input.
+    /// Returns a client's CLIENT LIST entry. `input` is the length of its unparsed input.
     pub(in crate::shard) fn describe(&self, client: &Client, fd: i32, input: usize) -> ClientInfo {
         let mut flags = ClientFlags::NONE;
         let tracking = client.tracking.as_deref();
@@ -148,7 +148,7 @@ impl Shard {
             }
         }
         let output = client.output_bytes();
-        let at_work = client.paused_by.has(PauseReason::WORKING) || client.blocked.is_some();
+        let is_running = client.paused_by.has(PauseReason::WORKING) || client.blocked.is_some();
         let subscriptions = self.pubsub.registry.counts(client.socket);
         ClientInfo {
             id: client.id,
@@ -177,7 +177,7 @@ impl Shard {
             output_memory: output,
             total_memory: size_of::<Connection>() + input + output,
             events: Events {
-                read: !client.paused_by.any() || client.paused_by == PauseReason::MOVING || at_work,
+                read: !client.paused_by.any() || client.paused_by == PauseReason::MOVING || is_running,
                 write: client.output.sending_bytes > 0,
             },
             command: client.traffic.last_command.map(|id| self.commands.full_name(id).to_owned()),
@@ -188,8 +188,8 @@ impl Shard {
             lib_ver: client.about.lib_version.clone(),
             received_bytes: client.traffic.received_bytes,
             sent_bytes: client.traffic.sent_bytes,
-            // One that is at work counts when it has run.
-            commands: client.traffic.commands.saturating_sub(at_work.into()),
+            // A running command is counted only when it has finished.
+            commands: client.traffic.commands.saturating_sub(is_running.into()),
             shard: self.id,
         }
     }
@@ -204,7 +204,7 @@ impl Shard {
             .collect()
     }
 
-    /// Closes the clients of this core that match; how many.
+    /// Closes this shard's matching clients and returns their number.
     fn kill(&mut self, io: &mut ShardIo, request: &KillRequest, asking: u64) -> u64 {
         let matching: HashSet<u64> = self
             .describe_all(io)
@@ -220,7 +220,7 @@ impl Shard {
             .collect();
         for (id, socket) in sockets {
             if id == asking {
-                // It still gets the reply to its command.
+                // The calling client still gets its reply.
                 self.with_connection(socket, |shard, connection| shard.end(&mut connection.client));
             } else {
                 self.close(io, socket);
@@ -230,7 +230,7 @@ impl Shard {
     }
 
     fn set_pause(&mut self, pause: Pause) {
-        // As in Redis, a running pause is never made shorter or weaker.
+        // As in Redis, a pause in force is never shortened or weakened.
         let pause = match self.pauses.by_client() {
             Some(old) => {
                 Pause { until_ms: old.until_ms.max(pause.until_ms), writes_only: old.writes_only && pause.writes_only }
@@ -261,7 +261,7 @@ async fn list(call: Rc<Call>) -> Result<Out, Error> {
     })
 }
 
-/// The connections of the replication executor.
+/// Returns the control executor's connections as CLIENT LIST entries.
 pub(super) async fn links(call: &Call) -> Result<Vec<ClientInfo>, Error> {
     let status = replication::status(call).await?;
     let (now_ms, executor) = call.here(|shard, _| (shard.now(), shard.shards()));
@@ -323,7 +323,7 @@ async fn kill(call: Rc<Call>) -> Result<Out, Error> {
     })
 }
 
-/// Closes connections of the replication executor; how many.
+/// Closes connections of the control executor and returns their number.
 pub(super) async fn kill_links(call: &Call, links: impl Iterator<Item = ClientInfo>) -> u64 {
     let ids: Vec<u64> = links.map(|link| link.id).collect();
     if ids.is_empty() {

@@ -1,5 +1,5 @@
-//! CLUSTER. What concerns keys is answered by the cores, the rest by the cluster's state machine. A single node with `core-endpoints` describes each of its
-//! cores as a node.
+//! The CLUSTER command family. Shards answer the subcommands about keys, and the cluster state machine answers the
+//! rest. A single node with `core-endpoints` presents each of its shards as a node.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
@@ -44,7 +44,7 @@ pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     }
 }
 
-/// Lets the cluster's state machine execute a subcommand of CLUSTER or DEBUG.
+/// Passes a subcommand of CLUSTER or DEBUG to the cluster state machine.
 pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, Error> {
     if !call.here(|shard, _| shard.config.cluster_enabled) {
         return Err(NOT_ENABLED);
@@ -59,7 +59,7 @@ pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, 
     }
     let depends_on_keys =
         matches!(name, "flushslots" | "replicate" | "reset") || name == "setslot" && call.args().is(3, "node");
-    // No key may be written between looking for keys and the new topology: it would be stranded here.
+    // No key may be written between the check for keys and the new topology, or it would be stranded here.
     let lock = if depends_on_keys { call.lock_all(Mode::Shared).await? } else { None };
     let command = Box::new(ClusterCommand {
         name,
@@ -72,7 +72,7 @@ pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, 
     });
     let reply = ask_replication(&call.core, |answer| Control::Cluster(ClusterControl::Command { command, answer }));
     if lock.is_some() {
-        // Not until the reply, which also waits for the disk, and for a change of role that needs the locks.
+        // Unlock before the reply, which also waits for the disk and for any role change, and that needs the locks.
         ask_replication(&call.core, |answer| Control::Cluster(ClusterControl::AwaitTopology(answer))).await;
         call.unlock(lock);
     }
@@ -84,12 +84,13 @@ async fn has_keys(call: &Call, name: &str) -> bool {
     if name != "setslot" {
         return call.on_all(|shard, _| shard.key_count() > 0).await.contains(&true);
     }
-    // The machine has its own words for an invalid slot.
+    // The state machine reports an invalid slot with its own error.
     let Ok(slot) = parse_slot(&call.args()) else { return false };
     call.on(call.slots().core_of(slot), move |shard, _| shard.data.keyspace.has_keys_in(slot)).await.unwrap_or(true)
 }
 
-/// Valkey replicates SETSLOT. It changes no data, so a failure is no reason to give up the stream.
+/// Applies a SETSLOT from the primary, since Valkey replicates it. It changes no data, so a failure does not break the
+/// stream.
 async fn follow_set_slot(call: &Call) -> Result<Out, Error> {
     let follows = call.here(|shard, _| shard.config.cluster_enabled && shard.role() != Role::Restoring);
     if follows && let Err(error) = ask_machine(call, "setslot").await {
@@ -98,7 +99,7 @@ async fn follow_set_slot(call: &Call) -> Result<Out, Error> {
     call.ok()
 }
 
-/// RESET and REPLICATE: a replica that becomes a primary without slots keeps none of its keys.
+/// Runs RESET or REPLICATE. A replica that becomes a primary without slots drops all its keys.
 async fn change_shard(call: &Call, name: &'static str) -> Result<Out, Error> {
     let is_replica = || call.here(|shard, _| shard.cluster.topology().primary.is_some());
     let was_replica = is_replica();
@@ -132,7 +133,7 @@ async fn keys_in_slot(call: &Call) -> Result<Out, Error> {
     })
 }
 
-/// Runs `look` on the core of a slot, while none of its keys is checked out.
+/// Runs `look` on the shard that owns a slot, while none of its keys is checked out.
 async fn look_at_slot<R: Send + 'static>(
     call: &Call,
     slot: u16,
@@ -180,7 +181,7 @@ impl Shard {
         };
         let nodes = (0..self.shards()).map(|shard| CoreNode {
             id: self.shared.of(shard).node_id.clone(),
-            // Start-up and CONFIG SET have refused a base that leaves no port.
+            // Start-up and CONFIG SET reject a base that leaves no port.
             port: self.config.core_port(shard as u32).unwrap_or(0),
             slots: self.slots.range_of(shard),
         });

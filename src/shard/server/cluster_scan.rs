@@ -1,10 +1,12 @@
-//! CLUSTERSCAN: SCAN over all nodes, slot after slot.
+//! CLUSTERSCAN: a SCAN over all nodes, one slot after another.
 //!
-//! A cursor is `fingerprint-{tag}-position`, as in Valkey. The tag hashes to the slot at which the scan goes on, so the cursor is routed like a key. The
-//! position means something only to the process with that fingerprint; any other, of whichever kind, starts the slot anew.
+//! A cursor is `fingerprint-{tag}-position`, as in Valkey. The tag hashes to the slot where the scan continues, so the
+//! cursor is routed like a key. The position is meaningful only to the process with that fingerprint. Any other server
+//! restarts the slot.
 //!
-//! Guarantee: a key that exists from start to end is returned, also if its slot changes hands between two calls. As in Valkey, that excludes keys which
-//! MIGRATE has taken out of a slot that is still open when it is scanned.
+//! Invariants
+//! - A key that exists throughout the scan is returned, even if its slot changes owner between two calls. As in Valkey,
+//!   this excludes keys that MIGRATE has moved out of a slot that is still migrating when it is scanned.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -63,7 +65,7 @@ pub async fn cluster_scan(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     write_page(&call, &next.map_or(NO_CURSOR.to_owned(), |next| cursor(next, &fingerprint)), &keys)
 }
 
-/// One page, from slots below `end` that this node serves without a gap.
+/// Scans one page, from the contiguous slots below `end` that this node serves.
 async fn scan_served(
     call: &Call,
     from: u64,
@@ -92,7 +94,8 @@ fn parse_options(args: &Args<'_>) -> Result<(ScanOptions, Option<u16>), Error> {
     Ok((options, only))
 }
 
-/// The position that a cursor stands for here, always in the slot that it is routed by. `None` at the start of a scan.
+/// Returns the local position of a cursor, always within the slot that the cursor routes to. Returns `None` at the
+/// start of a scan.
 fn parse_cursor(cursor: &[u8], fingerprint: &str) -> Result<Option<u64>, Error> {
     const INVALID: Error = Error::text("ERR Invalid cursor");
     if cursor == NO_CURSOR.as_bytes() {
@@ -117,7 +120,8 @@ fn cursor(position: u64, fingerprint: &str) -> String {
 }
 
 impl Shard {
-    /// Positions depend on the hash seed, which lasts as long as the process. Longer than Valkey's six characters, so never one of those.
+    /// Returns the fingerprint of this process, since positions depend on its hash seed. It is longer than Valkey's six
+    /// characters, so the two never collide.
     fn scan_fingerprint(&self) -> String {
         self.shared.run_id.chars().take(10).collect()
     }

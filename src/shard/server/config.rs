@@ -1,4 +1,4 @@
-//! CONFIG GET, SET, REWRITE, RESETSTAT. What is changed has reached every core before the reply leaves.
+//! CONFIG GET, SET, REWRITE and RESETSTAT. A change reaches every shard before the reply is sent.
 
 use std::rc::Rc;
 
@@ -59,7 +59,7 @@ async fn set(call: &Call) -> Result<(), Error> {
     let words: Vec<&[u8]> = args.iter_from(2).collect();
     let names = |name: &str| words.iter().step_by(2).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     if names("appendonly") || names("dir") {
-        // A failing disk must not keep the operator from turning the file off or moving it.
+        // A failing disk must not prevent the operator from turning the file off or moving it.
         let _ = sync_log(call).await;
     }
     let pairs = words.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();
@@ -69,7 +69,7 @@ async fn set(call: &Call) -> Result<(), Error> {
 }
 
 impl Shard {
-    /// Whether the asking client is on this machine.
+    /// Returns whether a client is local or remote.
     pub(super) fn origin_of(&self, client_id: u64) -> Origin {
         let client = self.clients.iter().map(|connection| &connection.client).find(|client| client.id == client_id);
         match client {

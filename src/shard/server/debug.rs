@@ -1,4 +1,4 @@
-//! DEBUG: what tests and operators need to look behind the curtain; switched on by `enable-debug-command`.
+//! DEBUG: introspection and fault injection for tests and operators, enabled by `enable-debug-command`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -43,7 +43,7 @@ pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
         (b"populate", 3..=5) => populate(&call).await,
         (b"protocol", 3) => protocol(&call),
         (b"reload", 2) => reload(&call).await,
-        // Tuning of what is not there.
+        // These tune Redis structures that do not exist here.
         (b"dict-resizing" | b"quicklist-packed-threshold", 3) => call.ok(),
         (b"set-disable-deny-scripts", 3) => {
             let may = args.get(2) != b"0";
@@ -116,7 +116,7 @@ fn help(call: &Call) -> Result<Out, Error> {
     })
 }
 
-/// The whole server stops, as Redis does: that is what the command is for.
+/// Stalls the whole server, as DEBUG SLEEP does in Redis.
 async fn sleep(call: &Call) -> Result<Out, Error> {
     let args = call.args();
     let seconds = parse_f64(args.get(2)).filter(|seconds| (0.0..1e6).contains(seconds)).ok_or(Error::NotFloat)?;
@@ -129,7 +129,7 @@ async fn sleep(call: &Call) -> Result<Out, Error> {
             shard.tell_replication(io, Control::Cluster(ClusterControl::Sleep(pause)));
         }
     });
-    // They are told at the end of a tick, which must not be when this core wakes up.
+    // Messages are sent at the end of a tick, so yield before this executor sleeps.
     call.core.tasks.turn().await;
     std::thread::sleep(pause);
     for other in others {
@@ -161,13 +161,13 @@ async fn object(call: &Call) -> Result<Out, Error> {
     })
 }
 
-/// The map that the arguments of DEBUG CORE-SLOTS describe.
-fn wanted_map(args: &Args<'_>, cores: usize) -> Result<SlotMap, Error> {
+/// Parses the slot map from the arguments of DEBUG CORE-SLOTS.
+fn wanted_map(args: &Args<'_>, shards: usize) -> Result<SlotMap, Error> {
     let below = |at: usize, end: usize| u16::try_from(int(args.opt(at)?).ok()?).ok().filter(|n| usize::from(*n) < end);
     let pins_at = (2..args.len()).find(|at| args.is(*at, "pin")).unwrap_or(args.len());
     let counts: Option<Vec<u16>> = (2..pins_at).map(|at| below(at, usize::MAX)).collect();
-    let map = counts.filter(|counts| counts.len() == cores).and_then(|counts| SlotMap::with_counts(&counts));
-    let pin = |at: usize| Some((below(at, slots::SLOTS.into())?, below(at + 1, cores)?.into()));
+    let map = counts.filter(|counts| counts.len() == shards).and_then(|counts| SlotMap::with_counts(&counts));
+    let pin = |at: usize| Some((below(at, slots::SLOTS.into())?, below(at + 1, shards)?.into()));
     let pins: Option<Vec<_>> = (pins_at + 1..args.len()).step_by(2).map(pin).collect();
     Ok(map.ok_or(NOT_ALL_SLOTS)?.pinning(pins.ok_or(Error::text("ERR PIN takes pairs of a slot and a core"))?))
 }
@@ -235,14 +235,15 @@ async fn jmap(call: &Call) -> Result<Out, Error> {
     })
 }
 
-/// What a core creates of the keys of DEBUG POPULATE before it turns to others, in keys and in bytes.
+/// Keys and bytes that a shard creates for DEBUG POPULATE before it yields.
 const POPULATED_A_TURN: usize = 1024;
 const POPULATED_A_TURN_BYTES: usize = 1024 * 1024;
 
-/// What a key takes at least beside its prefix and the filling of its value.
+/// Minimum memory per key, in addition to its prefix and its value's padding.
 const LEAST_KEY_BYTES: usize = 16;
 
-/// Replicas are not told, as in Redis: it is meant for a primary before it has any. It takes many turns, with all keys locked.
+/// Runs DEBUG POPULATE over many turns, with all keys locked. As in Redis, the keys are not replicated: the command is
+/// meant for a primary without replicas.
 async fn populate(call: &Call) -> Result<Out, Error> {
     let args = call.args();
     let count = amount(args.get(2))?;
@@ -273,13 +274,13 @@ fn amount(arg: &[u8]) -> Result<usize, Error> {
 
 fn protocol(call: &Call) -> Result<Out, Error> {
     let kind = call.args().get(2).to_ascii_lowercase();
-    let is_new = call.proto == Proto::Resp3;
+    let is_resp3 = call.proto == Proto::Resp3;
     written(call.proto, |out| {
         match kind.as_slice() {
             b"string" => out.bulk_str("Hello World"),
             b"integer" => out.int(12345),
             b"double" => out.double(3141.0 / 1000.0),
-            b"bignum" if is_new => out.raw(b"(1234567999999999999999999999999999999\r\n"),
+            b"bignum" if is_resp3 => out.raw(b"(1234567999999999999999999999999999999\r\n"),
             b"bignum" => out.bulk_str("1234567999999999999999999999999999999"),
             b"null" => out.null(),
             b"array" | b"set" => {
@@ -298,12 +299,12 @@ fn protocol(call: &Call) -> Result<Out, Error> {
                 }
             }
             b"attrib" => {
-                if is_new {
+                if is_resp3 {
                     out.raw(b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n");
                 }
                 out.bulk_str("Some real reply following the attribute");
             }
-            b"push" if is_new => {
+            b"push" if is_resp3 => {
                 out.push(2);
                 out.bulk_str("server-cpu-usage");
                 out.int(42);
@@ -330,7 +331,7 @@ async fn set_active_expire(call: &Call) -> Result<Out, Error> {
 }
 
 impl Shard {
-    /// Creates those of the keys that belong here and are not there yet.
+    /// Creates the keys that belong to this shard and do not exist yet.
     fn populate(&mut self, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
         let slots = self.data.keyspace.slots().clone();
         let mut view = self.data.view(database, self.now_ms, false);
@@ -348,7 +349,7 @@ impl Shard {
     }
 
     fn describe_object(&mut self, database: usize, key: &[u8]) -> Option<String> {
-        // As in Redis, it shows a key that has expired and is still there.
+        // As in Redis, an expired key that has not been removed yet is shown.
         self.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
         let meta = self.data.view(database, self.now_ms, false).meta(key);
         self.rest_expiry_mode();
@@ -369,7 +370,7 @@ impl Shard {
         view.value(key).map_or_else(Digest::default, |value| digest::value_digest(value, expires))
     }
 
-    /// The joined digests of this core's keys, for each database that has any.
+    /// Returns the combined digest of this shard's keys for each non-empty database.
     fn database_digests(&self) -> Vec<(u32, Digest)> {
         let mut digests = Vec::new();
         for database in 0..self.data.keyspace.databases() {

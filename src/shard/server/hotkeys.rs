@@ -1,4 +1,4 @@
-//! HOTKEYS. Its subcommands take turns like changes of the configuration, so all cores count for the same START.
+//! HOTKEYS. Its subcommands run under the configuration lock, so that all shards count for the same START.
 
 use std::hash::RandomState;
 use std::rc::Rc;
@@ -39,16 +39,16 @@ pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
             call.ok()
         }
         _ => {
-            let cores = in_turn(&call.core, collect).await.ok_or(SHUTTING_DOWN)?;
+            let per_shard = in_turn(&call.core, collect).await.ok_or(SHUTTING_DOWN)?;
             written(call.proto, |out| {
-                write_report(out, &cores, read_times());
+                write_report(out, &per_shard, read_times());
                 Ok(())
             })
         }
     }
 }
 
-/// As in Redis, a session in progress is reported before wrong options are.
+/// Starts a session. As in Redis, a session in progress is reported before invalid options.
 async fn start(core: Rc<Core<Shard>>, options: Result<Options, Error>) -> Outcome {
     if is_ordinary(&core) && is_active(&core) {
         return Err(Error::text("ERR hotkey tracking session already in progress"));
@@ -62,7 +62,7 @@ async fn start(core: Rc<Core<Shard>>, options: Result<Options, Error>) -> Outcom
     Ok(())
 }
 
-/// Whether there was anything to stop.
+/// Stops the session. Returns whether one was active.
 async fn stop(core: Rc<Core<Shard>>) -> bool {
     let was_active = is_active(&core);
     on_all(&core, |shard, _| shard.metrics.stop_hot_keys()).await;
@@ -79,14 +79,14 @@ async fn reset(core: Rc<Core<Shard>>) -> Outcome {
 
 async fn collect(core: Rc<Core<Shard>>) -> Vec<HotKeys> {
     let now_ms = clock::unix_ms();
-    let cores = on_all(&core, move |shard, _| {
+    let per_shard = on_all(&core, move |shard, _| {
         shard.metrics.stop_overdue_hot_keys(now_ms);
         shard.metrics.hot_keys().cloned()
     });
-    cores.await.into_iter().flatten().collect()
+    per_shard.await.into_iter().flatten().collect()
 }
 
-/// Whether there is a run, active or not, that was started without BACKGROUND.
+/// Returns whether there is a session, active or not, that was started without BACKGROUND.
 fn is_ordinary(core: &Core<Shard>) -> bool {
     core.with(|shard, _| shard.metrics.hot_keys().is_some_and(|run| !run.is_background()))
 }

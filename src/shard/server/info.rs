@@ -1,4 +1,4 @@
-//! INFO and MEMORY: one picture of the node from what every core reports.
+//! INFO and MEMORY: combines the reports of all shards into one view of the node.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,7 @@ use crate::session::client::{Connection, PauseReason};
 use crate::shard::fanout::{Call, written};
 use crate::shard::{Shard, ShardIo};
 
-/// What one core reports.
+/// The statistics that one shard reports.
 struct Report {
     slots: u64,
     stats: ShardStats,
@@ -88,9 +88,10 @@ pub async fn memory(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     })
 }
 
-/// Asks every core and puts the picture together.
+/// Queries every shard and combines the reports.
 async fn gather(call: &Call) -> Result<NodeInfo, Error> {
-    // Before the picture takes memory itself, of which a core with many kinds of commands needs a good part of a megabyte.
+    // Read this before the reports allocate. A shard that has seen many kinds of commands needs a good part of a
+    // megabyte for its report.
     let used = memory::used_bytes() as u64;
     let status = replication::status(call).await?;
     let reports = call.on_all_clients(|shard, io| shard.report(io)).await;
@@ -98,7 +99,7 @@ async fn gather(call: &Call) -> Result<NodeInfo, Error> {
 }
 
 impl Shard {
-    /// Full names by dense command index.
+    /// Returns the full command names, indexed by id.
     pub(super) fn command_names(&self) -> Vec<String> {
         (0..self.commands.count()).map(|id| self.commands.full_name(CommandId(id as u16)).to_owned()).collect()
     }
@@ -223,7 +224,7 @@ impl Shard {
                 migrate_links: total(|report| report.migrate_links as u64),
                 tracking_keys: total(|report| report.tracked_keys as u64),
                 tracking_items: total(|report| report.tracked_items as u64),
-                // Every core knows all of them.
+                // Every shard knows all prefixes.
                 tracking_prefixes: self.caching.prefixes.len() as u64,
                 eviction_exceeded_ms: total(|report| report.above_limit_ms),
             },

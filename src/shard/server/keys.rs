@@ -1,4 +1,4 @@
-//! Commands over all keys: DBSIZE, SCAN, KEYS, RANDOMKEY, FLUSHALL, FLUSHDB.
+//! Commands on the whole keyspace: DBSIZE, SCAN, KEYS, RANDOMKEY, FLUSHALL, FLUSHDB.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ use crate::transaction::locks::{Claims, Mode};
 use crate::types::glob;
 use crate::types::numbers::parse_u64;
 
-/// How often a synchronous flush looks whether the memory is free.
+/// Interval at which a synchronous flush checks whether the memory has been freed.
 const FLUSH_POLL: Duration = Duration::from_millis(1);
 
 pub async fn dbsize(call: Rc<Call>) -> Result<Out, Error> {
@@ -39,7 +39,7 @@ enum Freeing {
     Background,
 }
 
-/// The optional argument of FLUSHALL and FLUSHDB.
+/// Parses the optional SYNC or ASYNC argument of FLUSHALL and FLUSHDB.
 fn freeing(call: &Call) -> Result<Freeing, Error> {
     let args = call.args();
     let lazy = call.here(|shard, _| shard.config.lazyfree_lazy_user_flush);
@@ -57,13 +57,13 @@ pub async fn flush_all(call: Rc<Call>) -> Result<Out, Error> {
     let databases = call.here(|shard, _| shard.config.databases as usize);
     let lock = call.lock_all(Mode::Exclusive).await?;
     let changes = flush(&call, 0..databases).await;
-    // Asked under the lock, so that every snapshot of later writes counts as newer than the empty one.
+    // Sent under the lock, so that every snapshot of later writes counts as newer than the empty one.
     let emptied = ask_replication(&call.core, |answer| Control::Emptied { changes, answer });
     call.unlock(lock);
     let logged = sync_log(&call).await;
     let saved = emptied.await.ok_or(SHUTTING_DOWN)?.and(logged);
     await_freeing(&call, freeing).await;
-    // A replica's disk is no reason to give up the primary's stream.
+    // A disk error on a replica must not break the primary's stream.
     if !call.applied {
         saved?;
     }
@@ -79,7 +79,7 @@ pub async fn flush_db(call: Rc<Call>) -> Result<Out, Error> {
     call.ok()
 }
 
-/// Empties databases at once; the caller has locked all keys. Returns the node's count of changes after that.
+/// Empties databases at once and returns the node's change count afterwards. The caller has locked all keys.
 async fn flush(call: &Call, databases: Range<usize>) -> u64 {
     let id = call.here(|shard, _| shard.begin_flush());
     let parts = call
@@ -91,13 +91,13 @@ async fn flush(call: &Call, databases: Range<usize>) -> u64 {
         })
         .await;
     call.here(|shard, _| shard.log_call(call));
-    // Tracking clients get their invalidation before anything that follows from the reply.
+    // Tracking clients must get their invalidation before any consequence of the reply.
     let is_tracked = parts.iter().any(|(_, is_tracked)| *is_tracked);
     while is_tracked && call.on_all(move |shard, _| shard.caching.awaits_flush(id)).await.contains(&true) {}
     parts.iter().map(|(changes, _)| changes).sum()
 }
 
-/// The memory of flushed keys is freed bit by bit beside other work, and SYNC waits until it is.
+/// For SYNC, waits until the flushed keys have been freed in the background.
 async fn await_freeing(call: &Call, freeing: Freeing) {
     if freeing == Freeing::Now {
         while call.on_all(|shard, _| shard.data.upkeep.has_garbage()).await.contains(&true) {
@@ -168,7 +168,7 @@ pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
             pick -= sizes[chosen];
             chosen += 1;
         }
-        // The chosen part may hold nothing but expired keys; then any other will do.
+        // The chosen shard may hold only expired keys. Then any other will do.
         for shard in (0..sizes.len()).map(|i| (chosen + i) % sizes.len()) {
             let found = call.on(shard, move |shard, _| shard.random_visible_key(database));
             key = found.await.flatten();
@@ -201,7 +201,7 @@ impl Default for ScanOptions {
 }
 
 impl ScanOptions {
-    /// Takes in the option at argument `at`, with its value.
+    /// Parses the option at argument `at`, with its value.
     pub fn take(&mut self, args: &Args<'_>, at: usize) -> Result<(), Error> {
         let value = args.opt(at + 1).ok_or(Error::Syntax)?;
         if args.is(at, "count") {
@@ -227,10 +227,10 @@ impl ScanOptions {
     }
 }
 
-/// What one core adds to a SCAN.
+/// One shard's contribution to a SCAN reply.
 struct Page {
     keys: Vec<Vec<u8>>,
-    /// Keys looked at, wanted or not.
+    /// Number of keys examined, matching or not.
     passed: usize,
     next: Next,
 }
@@ -245,10 +245,11 @@ pub async fn scan(call: Rc<Call>) -> Result<Out, Error> {
     write_page(&call, &next.map_or(0, cursor_of).to_string(), &found)
 }
 
-/// One page of the slots below `end`, and the position behind it; `None` behind the last slot there is.
+/// Scans one page of the slots below `end`. Also returns the position after the page, or `None` after the very last
+/// slot.
 ///
-/// A core that has come to the end of a run of its slots before COUNT is reached is followed by the owner of the next one, so
-/// that a small data set comes in one page, as clients expect who look at the first one only.
+/// If a shard finishes a run of its slots before COUNT is reached, the scan continues on the owner of the next run. A
+/// small data set thus fits in one page, as clients that read only the first page expect.
 pub async fn scan_range(
     call: &Call,
     mut cursor: u64,
@@ -259,16 +260,16 @@ pub async fn scan_range(
     let mut left = options.count;
     let mut found = Vec::new();
     while left > 0 {
-        let (owner, behind) = slots.run_from(slot_at(cursor));
+        let (owner, run_end) = slots.run_from(slot_at(cursor));
         let options = options.clone();
         let work =
-            move |shard: &mut Shard, _: &mut ShardIo| shard.scan(database, cursor, behind.min(end), left, &options);
-        // Not while keys of that core are on their way: those would be missed.
+            move |shard: &mut Shard, _: &mut ShardIo| shard.scan(database, cursor, run_end.min(end), left, &options);
+        // Take the lock, or keys that are checked out from that shard would be missed.
         let page = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
         found.extend(page.keys);
         (cursor, left) = match page.next {
             Next::At(at) => (at, 0),
-            Next::End if behind < end => (first_position(behind), left.saturating_sub(page.passed)),
+            Next::End if run_end < end => (first_position(run_end), left.saturating_sub(page.passed)),
             Next::End => return Ok(((end < SLOTS).then(|| first_position(end)), found)),
         };
     }
@@ -294,7 +295,7 @@ impl Shard {
                 if met.is_due { &mut due } else { &mut keys }.push(met.key.to_vec());
             }
         });
-        // As with any command, those whose time has passed go when they are met.
+        // As with any command, expired keys are removed when they are encountered.
         let mut view = self.data.view(database, self.now_ms, false);
         due.iter().for_each(|key| {
             view.exists(key);

@@ -1,4 +1,4 @@
-//! SLOWLOG, COMMANDLOG and LATENCY: each core keeps its own, and a question joins them.
+//! SLOWLOG, COMMANDLOG and LATENCY. Each shard keeps its own log, and a query merges them.
 
 use std::rc::Rc;
 
@@ -20,7 +20,7 @@ pub async fn slowlog(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     log_command(&call, id, b"slow").await
 }
 
-/// SLOWLOG with the kind of log as a last argument.
+/// Runs COMMANDLOG, which is SLOWLOG with the kind of log as the last argument.
 pub async fn commandlog(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     log_command(&call, id, args.get(args.len() - 1)).await

@@ -1,6 +1,7 @@
-//! The commands that are more than a function over keys: one file for each concern.
+//! Server commands, which need more than a function on keys. Each group of commands has its own file.
 //!
-//! What touches only the client or this core answers at once; what concerns several cores runs as a coordinator task (`fanout`).
+//! A command that touches only the client or this shard replies at once. One that involves several shards runs as a
+//! coordinator task (`fanout`).
 
 mod acl;
 mod clients;
@@ -164,7 +165,7 @@ impl Shard {
         }
     }
 
-    /// Runs a command that answers at once, and books it.
+    /// Runs a command that replies at once, and records its statistics.
     pub(super) fn answer(
         &mut self,
         client: &mut Client,
@@ -209,7 +210,7 @@ fn refusal_in_cluster(server: Server) -> Option<Error> {
     }
 }
 
-/// MODULE on a node that cannot have any.
+/// Answers MODULE. Modules are not supported.
 fn module(subcommand: &str, out: &mut Writer<'_>) -> Outcome {
     match subcommand {
         "list" => out.array(0),
@@ -219,7 +220,7 @@ fn module(subcommand: &str, out: &mut Writer<'_>) -> Outcome {
     Ok(())
 }
 
-/// Runs a command that asks other cores on behalf of a script. `None` for one that needs a client.
+/// Runs a command that queries other shards, on behalf of a script. Returns `None` if the command needs a client.
 pub(super) async fn run_task(call: Rc<Call>, id: CommandId) -> Option<Result<Out, Error>> {
     let Handler::Server(server) = call.here(|shard, _| shard.commands.get(id).handler) else {
         return Some(sort::sort(call, id).await);

@@ -1,6 +1,6 @@
-//! MONITOR: every core formats the commands of its clients and sends them to the cores that have a monitor.
+//! MONITOR: every shard formats its clients' commands and sends them to the shards that have a monitor.
 //!
-//! Each core knows how many monitors each core has. While there is none anywhere, a command pays one branch.
+//! Each shard knows every shard's number of monitors. While there are none, a command pays one branch.
 
 use crate::base::clock;
 use crate::commands::Error;
@@ -14,12 +14,12 @@ use crate::session::client::Client;
 use crate::shard::limits::OUTPUT_PAUSE_BYTES;
 use crate::shard::{Notice, Shard, ShardIo};
 
-/// Who is shown all commands.
+/// The node's MONITOR clients.
 #[derive(Default)]
 pub(in crate::shard) struct Monitors {
-    /// How many each core has.
+    /// Number of monitors on each shard.
     everywhere: Vec<usize>,
-    /// Those of this one.
+    /// The monitors on this shard.
     here: Vec<SocketId>,
 }
 
@@ -28,7 +28,7 @@ impl Monitors {
         self.everywhere.resize(shards, 0);
     }
 
-    /// Whether any core has one.
+    /// Returns whether any shard has a monitor.
     pub(in crate::shard) fn any(&self) -> bool {
         self.everywhere.iter().any(|count| *count > 0)
     }
@@ -50,7 +50,7 @@ impl Shard {
         });
     }
 
-    /// A client is no monitor any more, if it was one.
+    /// Ends a client's MONITOR mode, if it is on.
     pub(in crate::shard) fn stop_monitor(&mut self, io: &mut ShardIo, client: &mut Client) {
         if std::mem::take(&mut client.monitor) {
             self.monitors.here.retain(|socket| *socket != client.socket);
@@ -58,7 +58,7 @@ impl Shard {
         }
     }
 
-    /// Tells every core how many monitors this one has.
+    /// Sends this shard's number of monitors to every shard.
     pub(in crate::shard) fn announce_monitors(&mut self, io: &mut ShardIo) {
         let count = self.monitors.here.len();
         self.notify_all(io, || Notice::Monitors(count));
@@ -69,7 +69,7 @@ impl Shard {
         self.set_gates();
     }
 
-    /// Shows a command to the monitors of all cores.
+    /// Sends a command to the monitors on all shards.
     pub(in crate::shard) fn feed_monitors(
         &mut self,
         io: &mut ShardIo,
@@ -111,7 +111,8 @@ impl Shard {
         }
     }
 
-    /// The client at work is not among the connections, and is shown its command apart.
+    /// Writes a line to this shard's monitors. The running client is absent from the connection table and gets its own
+    /// line separately.
     pub(in crate::shard) fn show_to_monitors(&mut self, line: &Out) {
         for at in 0..self.monitors.here.len() {
             let socket = self.monitors.here[at];
@@ -119,17 +120,17 @@ impl Shard {
         }
     }
 
-    /// Gives a monitor a line. CLIENT REPLY silences them like replies.
+    /// Writes a line to one monitor. CLIENT REPLY silences these lines like replies.
     fn show(&mut self, client: &mut Client, line: &Out) {
         if client.output.muted || client.session.reply_mode != ReplyMode::On {
             return;
         }
         if client.session.modes.in_block && client.block.running.is_none() {
-            // Its own block is at work: the line follows the reply to EXEC.
+            // The monitor's own block is running, so the line must follow the reply to EXEC.
             return self.pubsub.keep_for(client, line);
         }
         self.clients.ready_output(client);
-        // Nobody can make the others wait until a monitor has read what they do.
+        // A slow monitor cannot pause the clients that it watches, so its output always has a limit.
         let limit = match self.config.client_output_buffer_limit.normal.hard_bytes {
             0 => OUTPUT_PAUSE_BYTES as u64,
             limit => limit,

@@ -1,7 +1,8 @@
 //! SUBSCRIBE, UNSUBSCRIBE and their variants, and PUBSUB.
 //!
-//! A subscription is confirmed when every core has counted it, so whoever publishes after the confirmation was seen, on whatever core,
-//! reaches the subscriber. Until then the client is no subscriber: nothing can come before the confirmation.
+//! A subscription is confirmed once every shard has counted it, so a message published on any shard after the
+//! confirmation reaches the subscriber. The client is not a subscriber before that, so no message can precede the
+//! confirmation.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,11 +21,11 @@ use crate::shard::fanout::{Call, written};
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::types::glob::{self, Case};
 
-/// As in Redis, for shard channels only.
+/// As in Redis, this applies only to shard channels.
 const NOT_IN_BLOCK: Error = Error::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client");
 
-/// Whether a subscriber that speaks RESP2 may use the command: its connection carries messages, between which other replies could
-/// not be told apart.
+/// Returns whether a RESP2 subscriber may use the command. The replies to other commands could not be distinguished
+/// from messages.
 pub fn is_for_subscribers(command: &Command) -> bool {
     match command.handler {
         Handler::Server(server) => matches!(
@@ -68,20 +69,20 @@ fn names(args: &Args<'_>) -> Vec<Bytes> {
     args.iter_from(1).map(Bytes::copy_from_slice).collect()
 }
 
-/// The names among `names` that the client is not subscribed to yet, each once.
+/// Returns the distinct `names` that the client is not yet subscribed to.
 fn unknown(registry: &Registry, kind: Kind, client: SocketId, names: &[Bytes]) -> Arc<[Bytes]> {
     let mut seen = hashbrown::HashSet::new();
     let is_new = |name: &&Bytes| !registry.is_subscribed(kind, name, client) && seen.insert((*name).clone());
     names.iter().filter(is_new).cloned().collect()
 }
 
-/// Tells every other core of subscribers that came or went, and waits until all have heard.
+/// Notifies every other shard of added or removed subscriptions, and waits until all have applied them.
 async fn announce(call: &Call, kind: Kind, names: Arc<[Bytes]>, change: Change) {
     let owner = call.here(|shard, _| shard.id);
     call.on_all(move |shard, _| shard.hear(owner, kind, &names, change)).await;
 }
 
-/// SUBSCRIBE and its like, with other cores to be told first.
+/// Runs SUBSCRIBE or a variant when other shards must be notified first.
 async fn subscribe(call: Rc<Call>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]>) -> Result<Out, Error> {
     announce(&call, kind, fresh.clone(), Change::Joined).await;
     let check = call.slot_check(id);
@@ -99,14 +100,14 @@ async fn subscribe(call: Rc<Call>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]
         })
     });
     if confirmed.is_none() {
-        // The client has gone meanwhile, and never was a subscriber.
+        // The client disconnected before it became a subscriber.
         call.here(|shard, io| shard.announce(io, kind, fresh, Change::Left));
     }
     Ok(confirmed.unwrap_or_default())
 }
 
 impl Shard {
-    // Other cores
+    // Other shards
 
     pub(in crate::shard) fn hear(&mut self, owner: usize, kind: Kind, names: &[Bytes], change: Change) {
         if self.id != owner {
@@ -114,12 +115,12 @@ impl Shard {
         }
     }
 
-    /// Tells every other core of subscribers that came or went, without waiting.
+    /// Notifies every other shard of added or removed subscriptions, without waiting.
     fn announce(&mut self, io: &mut ShardIo, kind: Kind, names: Arc<[Bytes]>, change: Change) {
         self.notify_all(io, || Notice::Subscriptions { kind, names: names.clone(), change });
     }
 
-    /// Ends the subscriptions of a client that goes.
+    /// Ends all subscriptions of a disconnecting client.
     #[cold]
     pub(in crate::shard) fn leave_all(&mut self, io: &mut ShardIo, client: SocketId) {
         for (kind, names) in self.leave(client) {
@@ -127,7 +128,7 @@ impl Shard {
         }
     }
 
-    /// Unsubscribes this core's clients from shard channels, and tells them.
+    /// Unsubscribes this shard's clients from shard channels, and notifies them.
     pub(in crate::shard) fn close_shard_channels(&mut self, io: &mut ShardIo, names: &[Bytes]) {
         let (kind, mut left) = (Kind::ShardChannel, Vec::new());
         for name in names {
@@ -156,7 +157,7 @@ impl Shard {
         }
     }
 
-    /// Ends the subscriptions of a client on this core; what they were.
+    /// Removes a client's subscriptions from this shard's registry and returns them.
     fn leave(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
         let left = self.pubsub.registry.leave(client);
         let of = |wanted: Kind| left.iter().filter(|(kind, _)| *kind == wanted).map(|(_, name)| name.clone()).collect();
@@ -185,7 +186,7 @@ impl Shard {
         self.book(client, id, args, started, out.len());
     }
 
-    /// Subscribes a client and writes what confirms it.
+    /// Subscribes a client and writes the confirmations.
     fn join(&mut self, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
         let registry = &mut self.pubsub.registry;
         for name in names {
@@ -213,7 +214,7 @@ impl Shard {
         });
     }
 
-    /// Ends subscriptions of a client and writes what confirms it; the names it had been subscribed to.
+    /// Unsubscribes a client and writes the confirmations. Returns the names that it had been subscribed to.
     fn end_subscriptions(&mut self, client: &mut Client, kind: Kind, args: &Args<'_>, out: &mut Out) -> Arc<[Bytes]> {
         let registry = &mut self.pubsub.registry;
         let names = if args.len() > 1 { names(args) } else { registry.subscriptions(kind, client.socket) };
@@ -233,7 +234,7 @@ impl Shard {
         left.into()
     }
 
-    /// Gives a client confirmations, which CLIENT REPLY does not silence.
+    /// Sends a client confirmations, which CLIENT REPLY does not silence.
     fn confirm(&mut self, client: &mut Client, out: &Out) {
         if client.output.muted {
             return self.pubsub.keep_for(client, out);
@@ -244,7 +245,7 @@ impl Shard {
         });
     }
 
-    /// The same for a task: what is left for it to reply.
+    /// Returns confirmations for a task to reply with. For a muted client, pushes them directly and returns nothing.
     fn unmuted(&mut self, client: &mut Client, out: Out) -> Out {
         if !client.output.muted {
             return out;
@@ -268,7 +269,7 @@ impl Shard {
         }
     }
 
-    /// RESET of a subscriber: answers when all cores know that it is none any more.
+    /// Runs RESET for a subscriber. Replies once all shards know that its subscriptions have ended.
     pub(super) fn reset_subscriber(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let left = self.leave(client.socket);
         client.subscribed = false;

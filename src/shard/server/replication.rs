@@ -1,4 +1,4 @@
-//! The commands of replication: REPLICAOF, ROLE, FAILOVER, WAIT, and what a replica says to its primary before it is handed over.
+//! Replication commands: REPLICAOF, ROLE, FAILOVER, WAIT, and a replica's handshake up to its handover.
 
 use std::rc::Rc;
 
@@ -28,7 +28,8 @@ const WAITAOF_ON_REPLICA: Error = Error::text(
     "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
 );
 
-/// The state of replication. A replica has no link while it loads its files or changes its primary, and must not pass for a primary then.
+/// Returns the replication status. A replica has no link while it loads its files or changes its primary, and must not
+/// be reported as a primary then.
 pub async fn status(call: &Call) -> Result<Status, Error> {
     let mut status = ask_replication(&call.core, Control::Status).await.ok_or(SHUTTING_DOWN)?;
     if status.link.is_none() {
@@ -134,9 +135,9 @@ impl Shard {
         });
     }
 
-    /// PSYNC and SYNC: the replication executor takes the connection, and answers.
+    /// Runs PSYNC or SYNC by handing the connection to the control executor, which replies.
     pub(super) fn psync(&mut self, client: &mut Client, args: &Args<'_>) {
-        // As in Redis, a monitor is a replica already, and gets no answer.
+        // As in Redis, a monitor already counts as a replica and gets no reply.
         if client.monitor {
             return;
         }
@@ -144,7 +145,7 @@ impl Shard {
         self.hand_over(client, args, *capabilities);
     }
 
-    /// The asking client, for a line in the log.
+    /// Describes the calling client for a log line.
     fn describe_asking(&self, call: &Call) -> String {
         let asking =
             self.clients.iter().map(|connection| &connection.client).find(|client| client.id == call.client_id);
@@ -156,14 +157,14 @@ impl Shard {
 
     // WAIT
 
-    /// WAIT. What a replica has to acknowledge is all that is written so far, by whomever: that takes in what this client has written.
+    /// Runs WAIT. Replicas must acknowledge all writes so far, by any client, which includes this client's.
     pub(super) fn wait(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let parsed = self.parse_wait(args);
         match parsed {
             Err(error) => self.answer(client, id, args, |_, _, _| Err(error)),
             Ok(_) if client.session.modes.in_block => self.start_call(client, id, args, count_acknowledged),
             Ok((replicas, timeout_ms)) => {
-                // Who has written nothing has nothing to wait for, as in Redis.
+                // As in Redis, a client that has not written has nothing to wait for.
                 let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
                 let who = self.wait_for_replicas(io, client, id, args, AtTimeout::Int(0));
                 let place = Durability::Memory;
@@ -172,7 +173,7 @@ impl Shard {
         }
     }
 
-    /// WAITAOF numlocal numreplicas timeout: the same, until it is on disk.
+    /// Runs WAITAOF numlocal numreplicas timeout, which waits until the writes are on disk.
     pub(super) fn wait_for_disks(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let parsed = self.parse_wait_for_disks(args);
         match parsed {
@@ -206,7 +207,8 @@ impl Shard {
         Ok((local, replicas, until_ms.map_or(0, |until_ms| until_ms - self.now_ms)))
     }
 
-    /// Everything written by now, on whatever core. A client's own writes are: it has their replies.
+    /// Returns a target that covers all writes so far on any shard. It includes the client's own writes, since they
+    /// have been answered.
     fn written_so_far(&mut self, io: &mut ShardIo) -> WaitFor {
         self.close_log(io);
         WaitFor::Number(self.shared.sequencer.next())
@@ -223,7 +225,7 @@ impl Shard {
     }
 }
 
-/// WAIT in a block, which cannot wait.
+/// Runs WAIT inside a block, where it reports the current count without waiting.
 pub async fn count_acknowledged(call: Rc<Call>) -> Result<Out, Error> {
     let (wanted, target) = call.here(|shard, io| (shard.parse_wait(&call.args()), shard.written_so_far(io)));
     wanted?;
@@ -232,7 +234,7 @@ pub async fn count_acknowledged(call: Rc<Call>) -> Result<Out, Error> {
     call.int(replicas as i64)
 }
 
-/// WAITAOF in a block.
+/// Runs WAITAOF inside a block, without waiting.
 pub async fn count_on_disks(call: Rc<Call>) -> Result<Out, Error> {
     let target = call.here(|shard, io| shard.written_so_far(io));
     let count = ask_replication(&call.core, |answer| Control::CountAcknowledged { target, answer });

@@ -1,4 +1,4 @@
-//! SAVE, BGSAVE and BGREWRITEAOF: the replication executor does it.
+//! SAVE, BGSAVE and BGREWRITEAOF, which the control executor carries out.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ use crate::resp::Out;
 use crate::shard::control::{Control, SaveOrder};
 use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
 
-/// SAVE. Unlike in Redis others are served meanwhile.
+/// Runs SAVE. Unlike in Redis, other clients are served meanwhile.
 pub async fn save(call: Rc<Call>) -> Result<Out, Error> {
     let saved = ask_replication(&call.core, |answer| Control::SaveNow { reloads: false, answer });
     saved.await.ok_or(SHUTTING_DOWN)??;
@@ -30,7 +30,7 @@ pub async fn rewrite(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 /// Waits until the append-only file, if there is one, has all writes so far on disk. A block or script cannot wait: it
-/// enters the log when it ends, and a rewrite may be waiting for its locks.
+/// is logged when it ends, and a rewrite may be waiting for its locks.
 pub(super) async fn sync_log(call: &Call) -> Result<(), Error> {
     if call.locked || call.applied || !call.here(|shard, _| shard.config.appendonly) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The commands of a Sentinel, which its own executor carries out.
+//! Sentinel commands, which are forwarded to the Sentinel's own executor.
 
 use std::rc::Rc;
 
@@ -15,12 +15,12 @@ impl Shard {
     }
 }
 
-/// SENTINEL, and whatever else a Sentinel answers otherwise than a node.
+/// Runs SENTINEL, or another command that a Sentinel answers differently from a data node.
 pub async fn command(call: Rc<Call>) -> Result<Out, Error> {
     ask(&call, call.args.clone()).await
 }
 
-/// The section of INFO.
+/// Returns the Sentinel section of INFO.
 pub async fn info(call: &Call) -> Result<String, Error> {
     let mut args = OwnedArgs::default();
     args.push(b"info");

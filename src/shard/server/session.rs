@@ -1,4 +1,4 @@
-//! The connection itself: PING, AUTH, HELLO, SELECT, RESET, QUIT.
+//! Connection commands: PING, AUTH, HELLO, SELECT, RESET, QUIT.
 
 use std::sync::atomic::Ordering;
 
@@ -58,7 +58,7 @@ impl Shard {
         Ok(())
     }
 
-    /// A client that fails stays who it was. `command` is for the log.
+    /// Authenticates a client. On failure it keeps its current user. `command` is for ACL LOG.
     fn log_in(
         &mut self,
         io: &mut ShardIo,
@@ -76,8 +76,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Logs in the user that a client's certificate names, without a password. If there is none that is enabled, the client stays who it was, and
-    /// ACL LOG gets an entry.
+    /// Logs in the user that a client's certificate names, without a password. If that user is missing or disabled, the
+    /// client keeps its current user and ACL LOG gets an entry.
     pub fn log_in_as(&mut self, client: &mut Client, user: &[u8]) -> bool {
         let Some(known) = self.access.users.get(user).filter(|known| known.is_enabled()) else {
             self.deny(None, client, Denial::new(Reason::TlsCertificate, user, b""), Context::TopLevel);
@@ -108,7 +108,7 @@ impl Shard {
         Ok(())
     }
 
-    /// What clients are told this node is.
+    /// Returns the server mode that clients see.
     pub fn mode(&self) -> Mode {
         match () {
             () if self.is_sentinel() => Mode::Sentinel,
@@ -146,7 +146,7 @@ impl Shard {
         self.end(client);
     }
 
-    /// Whether the process is ending; then nothing new is begun.
+    /// Returns whether the process is shutting down, in which case no new work is started.
     pub fn ending(&self) -> bool {
         self.shared.stopping.load(Ordering::Relaxed)
     }

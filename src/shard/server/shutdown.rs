@@ -1,7 +1,7 @@
-//! The end: SHUTDOWN, SIGTERM and SIGINT.
+//! Shutdown, by SHUTDOWN, SIGTERM or SIGINT.
 //!
-//! What comes before, replicas that get what they miss and files, is the business of the replication executor. Order then: accepting stops on every core,
-//! replies that are ready leave, then each executor ends after its tick.
+//! First the control executor lets replicas catch up and writes the files. Then every shard stops accepting, ready
+//! replies are sent, and each executor exits after its tick.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -35,12 +35,12 @@ pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
     let saves = has("save").then_some(true).or(has("nosave").then_some(false));
     let how = Shutdown { saves, now: has("now"), force: has("force"), fails_over: has("failover") };
     let ends = ask_replication(&call.core, |answer| Control::ShutDown { how, answer });
-    // Answered only if nothing came of it; else the connection ends with the process.
+    // An answer means that the shutdown failed. Otherwise the connection ends with the process.
     ends.await.map_or(Ok(Out::default()), |_| Err(Error::text("ERR Errors trying to SHUTDOWN. Check logs.")))
 }
 
 impl Shard {
-    /// Ends the process in order.
+    /// Starts an orderly stop of all executors.
     pub fn shut_down(&mut self, io: &mut ShardIo) {
         if self.shared.stopping.swap(true, Ordering::SeqCst) {
             return;
@@ -52,7 +52,7 @@ impl Shard {
         self.stop_serving(io);
     }
 
-    /// Accepts nothing more and ends after this tick.
+    /// Stops accepting connections, and stops the executor after this tick.
     pub fn stop_serving(&mut self, io: &mut ShardIo) {
         io.keep_listeners(|_, _| false);
         self.stop();

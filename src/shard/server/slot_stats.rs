@@ -1,4 +1,4 @@
-//! CLUSTER SLOT-STATS: collects key counts from the cores that own the slots, and the counters of all cores.
+//! CLUSTER SLOT-STATS: collects key counts from the shards that own the slots, and usage counters from all shards.
 
 use crate::commands::Error;
 use crate::observe::slot_stats::{Query, Row};

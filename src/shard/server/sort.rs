@@ -1,4 +1,4 @@
-//! SORT whose BY or GET lead to keys of other cores: a task that has locked everything asks core after core.
+//! SORT whose BY or GET patterns reach keys on other shards. A task locks all keys and queries one shard after another.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ impl Shard {
         self.start_call(client, id, args, move |call| sort(call, id));
     }
 
-    /// Lets `f` work with this core's keys on behalf of a task of any core.
+    /// Runs `f` on this shard's keys on behalf of a task on any shard.
     fn for_task<R>(&mut self, io: &mut ShardIo, task: Task, f: impl FnOnce(&mut Shard) -> R) -> R {
-        // As for any command that writes, where what others write is applied. Elsewhere what has expired is left to the active cycle: the task may be part
-        // of a block that has written it, and is not in the log yet.
+        // On a replica, a writing SORT ignores expiry like any applied write. Elsewhere, expired keys are hidden and
+        // left to active expiry: the task may be part of a block that wrote them and is not logged yet.
         let applies = task.writes && self.role().is_replica();
         self.data.keyspace.set_expiry_mode(if applies { ExpiryMode::Ignored } else { ExpiryMode::Hidden });
         let result = f(self);
@@ -39,7 +39,7 @@ impl Shard {
         self.data.view(database, self.now_ms, false)
     }
 
-    /// Stores a result; whether that changed anything.
+    /// Stores a result. Returns whether that changed anything.
     fn store_sorted(&mut self, database: usize, key: &[u8], result: &Texts) -> bool {
         let mut out = Out::default();
         let keys = self.data.keyspace.view(database, self.now_ms, &self.data.policy);
@@ -51,14 +51,14 @@ impl Shard {
         changes > 0
     }
 
-    /// Propagates what was stored.
+    /// Propagates the stored result.
     fn log_sorted(&mut self, call: &Call, key: &[u8], result: &Texts) {
         let write = |batch: &mut LogBatch| tell_stored(key, result, |words| batch.words(call.database, words));
         self.log_for_call(call, |shard| shard.data.log.enter(told(key, result), write));
     }
 }
 
-/// On whose behalf cores are asked.
+/// The context in which shards are queried.
 #[derive(Clone, Copy)]
 struct Task {
     author: (usize, SocketId),
@@ -95,21 +95,21 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
         None => None,
     };
     let order = query.order(&elements, weights.as_ref())?;
-    let most_bytes = if query.store.is_some() { usize::MAX } else { call.most_reply_bytes() };
+    let max_bytes = if query.store.is_some() { usize::MAX } else { call.most_reply_bytes() };
     let (mut values, mut bytes) = (Vec::new(), 0);
     for pattern in query.gets() {
         let found = values_of(call, task, pattern, &elements, order.iter().copied()).await?;
         bytes += found.bytes();
         values.push(found);
-        if bytes > most_bytes {
+        if bytes > max_bytes {
             return Err(call.reply_too_large());
         }
     }
     let Some(at) = query.store else {
         let mut out = Out::default();
-        // The limit may be another since: what is cut short by the old one would be sent.
-        let most_bytes = call.most_reply_bytes();
-        query.write(&mut Writer::new(&mut out, call.proto).up_to(most_bytes), &elements, &order, &values);
+        // Read the limit again, as it may have changed: a reply truncated by the old limit would be sent.
+        let max_bytes = call.most_reply_bytes();
+        query.write(&mut Writer::new(&mut out, call.proto).up_to(max_bytes), &elements, &order, &values);
         return Ok(out);
     };
     let destination = args.get(at).to_vec();
@@ -129,7 +129,7 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
     call.int(stored as i64)
 }
 
-/// The values of a pattern for some of the elements, in their order.
+/// Looks up a pattern's values for the elements at `indexes`, in that order.
 async fn values_of(
     call: &Call,
     task: Task,

@@ -1,7 +1,7 @@
-//! CLIENT TRACKING: a client says what it wants to be told of.
+//! CLIENT TRACKING: turns invalidation messages on or off for a client.
 //!
-//! That a client reads is known to its own core and goes along with each command. Prefixes are known to all cores, and a redirection may
-//! lead to any: then the answer comes when every core knows.
+//! The tracking flag is kept on the client's shard and travels with each command. BCAST prefixes are known to all
+//! shards, and a redirection may target any shard. In those two cases the reply waits until every shard is updated.
 
 use std::rc::Rc;
 
@@ -23,7 +23,7 @@ impl Shard {
         }
         self.answer(client, id, args, |shard, client, out| {
             let redirect = match request.redirect {
-                // The client at work is not among the connections.
+                // The running client is absent from the connection table.
                 Some(id) if id == client.id as i64 => Some(shard.redirect(client.id, client)),
                 Some(id) => Some(shard.redirect_here(id).ok_or(NO_SUCH_REDIRECT)?),
                 None => None,
@@ -34,13 +34,13 @@ impl Shard {
         });
     }
 
-    /// The target is known by its core and socket from here on, so it stays there.
+    /// Creates a redirection to `client` and pins that client, since it is addressed by shard and socket from here on.
     fn redirect(&self, id: u64, client: &Client) -> Redirect {
         client.placement.pinned.set(true);
         Redirect { id, target: Some(Tracker { core: self.id, socket: client.socket }) }
     }
 
-    /// The redirection to a client of this core.
+    /// Creates a redirection to the client with this id, if it is on this shard.
     fn redirect_here(&self, id: i64) -> Option<Redirect> {
         let id = u64::try_from(id).ok()?;
         let connection = self.clients.iter().find(|connection| connection.client.id == id)?;
@@ -77,8 +77,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Switches a client's tracking off. What is remembered of its reads stays, as in Redis, until the keys change: nobody is told then,
-    /// unless the client tracks again.
+    /// Turns a client's tracking off. As in Redis, its recorded reads stay until the keys change, and it is then
+    /// notified only if it tracks again.
     pub(in crate::shard) fn stop_tracking(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(settings) = client.tracking.take() else { return };
         client.tracks = false;
@@ -106,9 +106,9 @@ async fn tracking(call: Rc<Call>) -> Result<Out, Error> {
             shard.set_tracking(io, &mut connection.client, wanted, redirect)
         })
     });
-    // A client that is gone gets no answer either.
+    // A disconnected client gets no reply anyway.
     set.unwrap_or(Ok(()))?;
-    // What the other cores were told, they have heard when they answer.
+    // Once the other shards answer, they have processed the earlier notices.
     call.on_all(|_, _| ()).await;
     call.ok()
 }

@@ -1,10 +1,12 @@
-//! MIGRATE: a task on the client's core locks the keys, sends them to the target as RESTORE commands, and deletes those that the target has taken.
+//! MIGRATE: a task on the client's shard locks the keys, sends them to the target as RESTORE commands, and deletes
+//! those that the target accepted.
 //!
-//! Guarantees
-//! - the keys are locked from before they are read until their DEL is in the log; all other keys are served meanwhile
-//! - a key is deleted only after the target has answered its RESTORE with OK; after an I/O error it may be on both nodes
-//! - no key is sent before the target has accepted AUTH and SELECT
-//! - at most [`MIGRATE_BATCH_BYTES`] and one value are serialised at a time
+//! Invariants
+//! - The keys are locked from before they are read until their DEL is logged. All other keys are served meanwhile.
+//! - A key is deleted only after the target has answered its RESTORE with OK. After an I/O error it may exist on both
+//!   nodes.
+//! - No key is sent before the target has accepted AUTH and SELECT.
+//! - At most [`MIGRATE_BATCH_BYTES`] plus one value are serialised at a time.
 
 mod pool;
 
@@ -26,7 +28,7 @@ use crate::shard::fanout::{Call, SHUTTING_DOWN, written};
 use crate::shard::limits::MIGRATE_BATCH_BYTES;
 use crate::types::numbers::parse_u64;
 
-/// How often CLIENT PAUSE looks whether keys are still in flight.
+/// Interval at which CLIENT PAUSE checks whether keys are still in flight.
 const PAUSE_POLL: Duration = Duration::from_millis(1);
 
 type Key = Vec<u8>;
@@ -36,7 +38,7 @@ pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let options = Options::parse(&args)?;
     let keys = options.keys.clone().map(|at| args.get(at));
     let lock = call.lock_keys(keys.clone()).await?;
-    // The slot may have gone while the locks were waited for.
+    // The slot may have been lost while waiting for the locks.
     let check = call.slot_check(id);
     call.here(|shard, _| check(shard)).inspect_err(|_| call.unlock(lock))?;
     call.here(|shard, _| shard.migrate_pool.transfers += 1);
@@ -56,7 +58,8 @@ pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     })
 }
 
-/// For CLIENT PAUSE, in which no key may be deleted: waits until none are in flight, or the pause would be over.
+/// Waits until no keys are in flight, or until the pause would be over. Used by CLIENT PAUSE, during which no key may
+/// be deleted.
 pub async fn await_transfers(call: &Call, until_ms: u64) {
     while call.on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.now() < until_ms).await.contains(&true)
     {
@@ -64,7 +67,7 @@ pub async fn await_transfers(call: &Call, until_ms: u64) {
     }
 }
 
-/// The cores that own any of `keys`, each with its own.
+/// Groups `keys` by the shard that owns them.
 fn by_core<'a>(call: &Call, keys: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<Key>)> {
     let slots = call.slots();
     let mut owned = vec![Vec::new(); slots.cores()];
@@ -75,11 +78,11 @@ fn by_core<'a>(call: &Call, keys: impl Iterator<Item = &'a [u8]>) -> Vec<(usize,
 struct Transfer<'a> {
     call: &'a Call,
     options: Options,
-    /// The link, from the first key on that exists.
+    /// The link to the target, opened for the first key that exists.
     lease: Option<Lease>,
-    /// The keys that the target has taken.
+    /// The keys that the target has accepted.
     restored: Vec<Key>,
-    /// The first error that the target has answered a RESTORE with. The other keys are sent regardless.
+    /// The target's first error reply to a RESTORE. The other keys are sent regardless.
     refusal: Option<Error>,
 }
 
@@ -110,7 +113,7 @@ impl Transfer<'_> {
     async fn send(&mut self, batch: Batch) -> Outcome {
         let replies = loop {
             match self.try_send(&batch.commands).await {
-                // Each round closes one cached link, and a new one is never stale.
+                // The loop ends, because each round closes one cached link and a new link is never stale.
                 Ok(Replies { failure: Some(Failure::Stale), .. }) => self.lease = None,
                 replies => break replies?,
             }
@@ -145,7 +148,7 @@ impl Transfer<'_> {
     }
 }
 
-/// `None` if the arguments are no host and port.
+/// Returns the target's endpoint, or `None` if the arguments are not a host and a port.
 fn endpoint(call: &Call, options: &Options) -> Option<Endpoint> {
     let args = call.args();
     Some(Endpoint {
@@ -194,7 +197,7 @@ async fn delete(call: &Call, keys: &[Key]) -> Outcome {
 }
 
 impl Shard {
-    /// Takes keys off `keys` until a batch is full. Those that do not exist are left out.
+    /// Serialises keys from `keys` until a batch is full, skipping those that do not exist.
     fn dump_keys(&mut self, database: usize, keys: &mut vec::IntoIter<Key>, replace: bool) -> Batch {
         let name: &[u8] = if self.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
         let (compression, now_ms) = (Compression::from_directive(self.config.rdbcompression), self.now_ms);

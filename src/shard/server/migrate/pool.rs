@@ -1,9 +1,10 @@
-//! One core's links to the targets of MIGRATE.
+//! A shard's pool of connections to MIGRATE targets.
 //!
 //! Invariants
-//! - a link is either cached or leased to one MIGRATE, which has at most one pipeline in flight on it
-//! - a link that fails, times out or says anything unexpected is closed, so a reply is never taken for that of another command
-//! - at most [`MIGRATE_CACHED_LINKS`] are cached, each for [`MIGRATE_LINK_IDLE`]
+//! - A link is either cached or leased to one MIGRATE, which has at most one pipeline in flight on it.
+//! - A link that fails, times out or sends anything unexpected is closed, so a reply is never matched to the wrong
+//!   command.
+//! - At most [`MIGRATE_CACHED_LINKS`] links are cached, each for up to [`MIGRATE_LINK_IDLE`].
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -22,20 +23,21 @@ use crate::runtime::{Event, SocketId};
 use crate::shard::ShardIo;
 use crate::shard::limits::{MIGRATE_CACHED_LINKS, MIGRATE_LINK_IDLE, MIGRATE_REPLY_BYTES};
 
-/// Differs from `in_process::SIGNAL_TOKEN`, which stands for the other descriptor that a shard watches.
+/// Token of the resolver's descriptor. Must differ from `in_process::SIGNAL_TOKEN`, the other descriptor that a shard
+/// watches.
 const RESOLVER_TOKEN: u32 = 0;
 
-/// What calls have in common that may share a link.
+/// The target and settings that calls must agree on to share a link.
 #[derive(PartialEq, Eq)]
 pub struct Endpoint {
     pub host: String,
     pub port: u16,
     pub uses_tls: bool,
-    /// A call without credentials must not inherit those of another.
+    /// Whether the call authenticates. A call without credentials must not inherit those of another.
     pub authenticates: bool,
 }
 
-/// The right to use a link.
+/// Exclusive use of a link.
 pub struct Lease {
     socket: SocketId,
     /// The database that is selected on the target, if that is known.
@@ -65,7 +67,7 @@ impl Pipeline {
 }
 
 pub struct Replies {
-    /// In the order of the commands; after a failure, of the first ones.
+    /// The outcomes in command order. After a failure, only those of the first commands.
     pub outcomes: Vec<Outcome>,
     pub failure: Option<Failure>,
 }
@@ -75,7 +77,7 @@ pub enum Failure {
     Connecting,
     Writing,
     Reading,
-    /// A link from the cache broke before its first reply. Another one is worth a try.
+    /// A cached link broke before its first reply, so the commands can be retried on another link.
     Stale,
 }
 
@@ -100,9 +102,9 @@ enum Health {
 struct Link {
     endpoint: Endpoint,
     health: Health,
-    /// When it last made progress, or was given something to do.
+    /// When it last made progress or was given work.
     active: Instant,
-    /// The beginning of a reply.
+    /// A partly received reply.
     input: Vec<u8>,
     in_flight: Option<InFlight>,
 }
@@ -115,11 +117,11 @@ struct InFlight {
 }
 
 pub struct MigratePool {
-    /// Calls of this core that have locked their keys.
+    /// Number of MIGRATE calls on this shard that have locked their keys.
     pub(super) transfers: usize,
     net: Links,
     links: HashMap<SocketId, Link>,
-    /// Least recently used first.
+    /// The idle links, least recently used first.
     cached: VecDeque<Lease>,
 }
 
@@ -130,12 +132,12 @@ impl Default for MigratePool {
 }
 
 impl MigratePool {
-    /// Cached and leased ones.
+    /// Returns the number of cached and leased links.
     pub fn open_links(&self) -> usize {
         self.links.len()
     }
 
-    /// A cached link to `endpoint`, or else a new one.
+    /// Leases a cached link to `endpoint`, or opens a new one.
     pub(super) fn lease(&mut self, io: &mut ShardIo, config: &Config, endpoint: Endpoint) -> Lease {
         let fits = |lease: &Lease| self.links.get(&lease.socket).is_some_and(|link| link.endpoint == endpoint);
         if let Some(lease) = self.cached.iter().rposition(fits).and_then(|at| self.cached.remove(at)) {
@@ -146,7 +148,7 @@ impl MigratePool {
             port: endpoint.port,
             from: config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(config.tcp_keepalive.into()),
-            // The one pipeline in flight is the bound.
+            // No limit is needed, as only one pipeline is in flight.
             unsent_bytes: usize::MAX,
             tls: config.tls.clone().filter(|_| endpoint.uses_tls),
         };
@@ -166,7 +168,8 @@ impl MigratePool {
         }
     }
 
-    /// `sender` gets the replies once all are there, or the link has failed or made no progress for `timeout`.
+    /// Sends a pipeline. `sender` gets the replies once all have arrived, or the link has failed or made no progress
+    /// for `timeout`.
     pub(super) fn send(
         &mut self,
         io: &mut ShardIo,
@@ -184,13 +187,13 @@ impl MigratePool {
         }
     }
 
-    /// Whether an event is of one of these links.
+    /// Returns whether an event belongs to one of these links.
     #[inline]
     pub fn owns(&self, event: &Event<'_>) -> bool {
         !self.links.is_empty() && event.socket().is_some_and(|socket| self.links.contains_key(&socket))
     }
 
-    /// Takes an event of a link, or of the resolver.
+    /// Handles an event of a link or of the resolver.
     #[cold]
     pub fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let Some(event) = self.net.on_event(io, event) else { return };
