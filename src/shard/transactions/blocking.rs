@@ -1,10 +1,11 @@
-//! Blocked clients on their own core: how a command begins to wait, is served, and gives up.
+//! Blocking commands on the client's shard: how a command starts waiting, is served, and times out.
 //!
-//! Guarantees
-//! - a blocked command ends once: served for one key, at its timeout, by CLIENT UNBLOCK, by a change of role or of its slot's owner, or with its client
-//! - from then on no core serves it: who offers it a key later finds another serial, or nobody
+//! Invariants
+//! - A blocked command ends exactly once: served for one key, by its timeout, by CLIENT UNBLOCK, by a change of role or
+//!   of its slot's owner, or by a disconnect.
+//! - No shard serves it after that. A later offer of a key finds a different serial number, or no client.
 //!
-//! The owners' side is in [`ready_keys`](crate::shard::transactions::ready_keys).
+//! The key owners' side is in [`ready_keys`](crate::shard::transactions::ready_keys).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -34,20 +35,20 @@ pub const NO_FILE: Error = Error::text("ERR WAITAOF cannot be used when numlocal
 const ROLE_CHANGED: Error =
     Error::text("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
 
-/// A timer is set only for what ends within this time; the housekeeping looks again before.
+/// A timer is set only for a deadline within this time. Housekeeping rechecks later deadlines before they are due.
 const TIMER_AHEAD_MS: u64 = 250;
 
-/// The blocked clients of one core.
+/// The blocked clients of one shard.
 #[derive(Default)]
 pub struct BlockedClients {
-    /// By serial.
+    /// The blocked clients, by serial number.
     sockets: BTreeMap<u64, SocketId>,
-    /// The last whose socket was asked whether the peer is gone.
+    /// The serial of the last client checked for a hang-up.
     asked: u64,
-    /// When which serials give up.
+    /// Pairs of deadline and serial number.
     deadlines: BTreeSet<(u64, u64)>,
     last_serial: u64,
-    /// When the timer rings that was set last.
+    /// When the most recently set timer fires.
     alarm_ms: Option<u64>,
 }
 
@@ -56,13 +57,13 @@ impl BlockedClients {
         self.sockets.len()
     }
 
-    /// Those that wait for a limited time.
+    /// Returns the number of clients blocked with a timeout.
     pub fn with_timeout(&self) -> usize {
         self.deadlines.len()
     }
 }
 
-/// Keys of one owner that a command waits for.
+/// A request to a key's owner to register a blocked command for that key.
 pub struct Wish {
     turn: Turn,
     name: Name,
@@ -71,7 +72,7 @@ pub struct Wish {
 }
 
 impl Shard {
-    /// A command that may wait, whose keys are all here and free.
+    /// Runs a command that may block. All its keys are here and unlocked.
     pub(in crate::shard) fn execute_blocking(
         &mut self,
         io: &mut ShardIo,
@@ -88,7 +89,7 @@ impl Shard {
         }
     }
 
-    /// Lets a client wait. The locks of its keys are still held, so no change to them is missed.
+    /// Blocks a client. The locks on its keys are still held, so no change to them is missed.
     fn start_waiting(
         &mut self,
         io: &mut ShardIo,
@@ -117,34 +118,36 @@ impl Shard {
             nanoseconds,
         }));
         client.paused_by.add(PauseReason::BLOCKED);
-        // If it has hung up meanwhile, it is time to notice.
+        // Schedule the client, so that a hang-up in the meantime is noticed.
         self.clients.schedule(client.socket);
         self.set_timer();
         waiter
     }
 
-    /// Enters a waiter at the owners of its keys, which these are.
+    /// Registers a waiter with the owners of its keys.
     fn send_wishes(&mut self, io: &mut ShardIo, waiter: Waiter, db: usize, args: &Args<'_>, block: &Block) {
-        let mut wishes: Vec<Vec<Wish>> = (0..self.shards()).map(|_| Vec::new()).collect();
+        let mut requests: Vec<Vec<Wish>> = (0..self.shards()).map(|_| Vec::new()).collect();
         for (at, argument) in block.keys.clone().enumerate() {
             let key = args.get(argument);
             let name = Name::new(db, self.data.keyspace.hasher().hash(key));
             let owner = self.slots.core_of(name.slot);
             let news = block.news.get(at).cloned().unwrap_or_default();
             let want = Want { kind: block.kind, wakes_when_gone: block.wakes_when_gone, news };
-            wishes[owner].push(Wish { turn: Turn { waiter, argument }, name, key: key.into(), want });
+            requests[owner].push(Wish { turn: Turn { waiter, argument }, name, key: key.into(), want });
         }
-        for (shard, wishes) in wishes.into_iter().enumerate().filter(|(_, wishes)| !wishes.is_empty()) {
-            self.notify(io, shard, Notice::Blocked(wishes));
+        for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
+            self.notify(io, shard, Notice::Blocked(requests));
         }
     }
 
-    pub(in crate::shard) fn enter_waiter(&mut self, wishes: Vec<Wish>) {
-        wishes.into_iter().for_each(|wish| self.transactions.waiters.wait(wish.name, &wish.key, wish.turn, wish.want));
+    pub(in crate::shard) fn enter_waiter(&mut self, requests: Vec<Wish>) {
+        requests
+            .into_iter()
+            .for_each(|request| self.transactions.waiters.wait(request.name, &request.key, request.turn, request.want));
         self.set_gates();
     }
 
-    /// WAIT: the client waits until the replication executor answers.
+    /// Blocks a client in WAIT until the control executor answers.
     pub(in crate::shard) fn wait_for_replicas(
         &mut self,
         io: &mut ShardIo,
@@ -159,7 +162,7 @@ impl Shard {
         self.start_waiting(io, client, &call, args, block, 0)
     }
 
-    /// The replication executor knows the client's wait by this number, to call it off with.
+    /// Records the number by which the control executor knows a client's WAIT, for cancelling it.
     pub fn note_wait(&mut self, io: &mut ShardIo, waiter: Waiter, number: u64) {
         let noted = self.with_connection(waiter.socket, |_, connection| {
             let blocked = connection.client.blocked.as_mut().filter(|blocked| blocked.waiter == waiter)?;
@@ -175,7 +178,8 @@ impl Shard {
         self.tell_replication(io, Control::WaitOver(number));
     }
 
-    /// So many replicas have acknowledged what a client waits for, or all that did within its time. `None`: this is no primary any more.
+    /// Ends a WAIT with the acknowledgements received, on success or at its timeout. `None` means that the node has
+    /// stopped being a primary.
     pub fn end_wait(&mut self, io: &mut ShardIo, waiter: Waiter, acknowledged: Option<Acknowledged>) {
         self.with_connection(waiter.socket, |shard, connection| {
             let client = &mut connection.client;
@@ -194,7 +198,7 @@ impl Shard {
         });
     }
 
-    /// The client's command waits no more; what it was.
+    /// Unregisters a client's blocked command and returns it.
     pub(in crate::shard) fn end_waiting(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Box<Blocked>> {
         let blocked = client.blocked.take()?;
         let waiter = blocked.waiter;
@@ -222,9 +226,9 @@ impl Shard {
         self.set_gates();
     }
 
-    // Being served
+    // Serving
 
-    /// The other key that a command needs to be served, if it still waits and needs one: its database, and its name.
+    /// Returns the second key that a blocked command needs, if it is still blocked and needs one.
     pub(super) fn wanted_beside(&self, turn: Turn) -> Option<(Name, Box<[u8]>)> {
         let blocked = self.blocked_by(turn)?;
         let (args, database) = (blocked.args.args(), blocked.database);
@@ -233,17 +237,17 @@ impl Shard {
         (key != of_turn).then(|| (Name::new(database, self.data.keyspace.hasher().hash(key)), key.into()))
     }
 
-    /// The command of a client that still waits.
+    /// Returns a waiter's command id, if it is still blocked.
     pub(super) fn command_of_waiter(&self, turn: Turn) -> Option<CommandId> {
         self.blocked_by(turn).map(|blocked| blocked.command)
     }
 
-    /// The command whose turn it is, if it still waits.
+    /// Returns the blocked command whose turn it is, if it is still blocked.
     fn blocked_by(&self, turn: Turn) -> Option<&Blocked> {
         self.clients.get(turn.waiter.socket)?.blocked.as_deref().filter(|blocked| blocked.waiter == turn.waiter)
     }
 
-    /// The keys of a command that still waits, for a transaction over all of them.
+    /// Returns a transaction plan for all keys of a command, if it is still blocked.
     pub(super) fn plan_of_waiter(&self, turn: Turn) -> Option<Plan> {
         let blocked = self.blocked_by(turn)?;
         let mut plan = Plan::new(&self.slots, turn.waiter.socket);
@@ -251,7 +255,7 @@ impl Shard {
         Some(plan)
     }
 
-    /// A key is ready for a blocked client of this core, and at hand: its command is run again for that key, if it still waits.
+    /// Reruns a local client's blocked command for a key that is ready and available here, if it is still blocked.
     pub(super) fn serve_waiter(&mut self, io: &mut ShardIo, turn: Turn) {
         self.with_connection(turn.waiter.socket, |shard, connection| {
             let client = &mut connection.client;
@@ -264,7 +268,9 @@ impl Shard {
     fn serve_client(&mut self, io: &mut ShardIo, client: &mut Client, argument: usize) {
         let Some(mut blocked) = client.blocked.take() else { return };
         let Blocked { command: id, database, touches, .. } = *blocked;
-        let Handler::Data(handler) = self.commands.get(id).handler else { unreachable!("it waits for a key") };
+        let Handler::Data(handler) = self.commands.get(id).handler else {
+            unreachable!("only data commands block on keys")
+        };
         let call = Call { database, visiting: true, blocks: true, ..Call::of(client, id, handler, touches) };
         let start = client.reply_start();
         if client.session.is_checked()
@@ -279,11 +285,11 @@ impl Shard {
         self.metrics.begin_command();
         self.data.blocking = Blocking { serves: Some(argument), ..Blocking::default() };
         let mut response = self.run_here(io, client, &call, &blocked.args.args());
-        let waits_on = std::mem::take(&mut self.data.blocking).block.is_some();
+        let still_blocked = std::mem::take(&mut self.data.blocking).block.is_some();
         blocked.nanoseconds += response.nanoseconds;
         response.nanoseconds = blocked.nanoseconds;
         client.blocked = Some(blocked);
-        if waits_on {
+        if still_blocked {
             return;
         }
         if let Some(blocked) = self.end_waiting(io, client) {
@@ -301,9 +307,9 @@ impl Shard {
         }
     }
 
-    // Giving up
+    // Timeouts and cancellation
 
-    /// Ends a client's wait with the reply of its timeout, or an error. Whether it waited.
+    /// Ends a client's wait with its timeout reply, or with an error. Returns whether it was blocked.
     fn give_up(&mut self, io: &mut ShardIo, client: &mut Client, error: Option<Error>) -> bool {
         let Some(blocked) = self.end_waiting(io, client) else { return false };
         let start = client.reply_start();
@@ -326,7 +332,7 @@ impl Shard {
         true
     }
 
-    /// CLIENT UNBLOCK for a client that may be one of this core. Whether it waited.
+    /// Runs CLIENT UNBLOCK for a client, if it is on this shard. Returns whether it was blocked.
     pub(in crate::shard) fn unblock(&mut self, io: &mut ShardIo, id: i64, reason: UnblockReason) -> bool {
         let found = self.clients.iter().find(|connection| connection.client.id as i64 == id);
         let Some(socket) = found.map(|connection| connection.client.socket) else { return false };
@@ -338,7 +344,8 @@ impl Shard {
             .unwrap_or(false)
     }
 
-    /// This node becomes a replica: nobody may wait here any longer. The clients are redirected, or told and closed.
+    /// Unblocks all clients because the node is becoming a replica. They are redirected, or get an error and are
+    /// closed.
     pub fn unblock_all(&mut self, io: &mut ShardIo) {
         let sockets: Vec<SocketId> = self.transactions.blocked.sockets.values().copied().collect();
         for socket in sockets {
@@ -354,7 +361,7 @@ impl Shard {
         }
     }
 
-    /// Ends the waits for keys that this node of a cluster no longer serves.
+    /// Ends the waits for keys that this cluster node no longer serves.
     pub(in crate::shard) fn redirect_blocked(&mut self, io: &mut ShardIo) {
         for socket in self.transactions.blocked.sockets.values().copied().collect::<Vec<_>>() {
             self.with_connection(socket, |shard, connection| {
@@ -365,18 +372,19 @@ impl Shard {
         }
     }
 
-    /// Ends waits whose clients are gone without a word: such a client is not to be served in another's place until the sweep finds it.
+    /// Detects blocked clients that disconnected silently. Otherwise they could be served in place of a live client
+    /// until the sweep finds them.
     pub(in crate::shard) fn find_hung_up(&mut self, io: &mut ShardIo) {
-        let behind = (Bound::Excluded(self.transactions.blocked.asked), Bound::Unbounded);
-        let next = self.transactions.blocked.sockets.range(behind).take(HANG_UPS_ASKED);
+        let unchecked = (Bound::Excluded(self.transactions.blocked.asked), Bound::Unbounded);
+        let next = self.transactions.blocked.sockets.range(unchecked).take(HANG_UPS_ASKED);
         let (serials, sockets): (Vec<u64>, Vec<SocketId>) = next.map(|(serial, socket)| (*serial, *socket)).unzip();
         self.transactions.blocked.asked = serials.last().copied().unwrap_or(0);
         self.end_hung_up(io, &sockets);
     }
 
-    // Time
+    // Timers
 
-    /// Sets a timer for who gives up next, or the end of a pause, if that is soon.
+    /// Sets a timer for the next timeout or the end of a pause, if that is soon.
     pub(in crate::shard) fn set_timer(&mut self) {
         let deadline = self.transactions.blocked.deadlines.first().map(|(at, _)| *at);
         let end_of_pause = self.pauses.by_client().map(|pause| pause.until_ms);
@@ -391,7 +399,7 @@ impl Shard {
         }
     }
 
-    /// Ends the waits whose time is over, and a pause.
+    /// Ends the waits and the pause whose deadlines have passed.
     fn time_out(&mut self, io: &mut ShardIo, alarm_ms: u64) {
         self.begin_tick();
         if self.transactions.blocked.alarm_ms == Some(alarm_ms) {

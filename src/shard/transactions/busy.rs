@@ -1,6 +1,7 @@
-//! BUSY: whoever waits for a lock of a script that has passed `busy-reply-threshold` is refused.
+//! BUSY errors: refuses work that waits for a lock of a script that has passed `busy-reply-threshold`.
 //!
-//! What cannot be refused goes on waiting: the stream of a primary, and blocked clients that are being served. Who waits for those is refused in turn.
+//! The primary's stream and blocked clients that are being served cannot be refused, and keep waiting. Work that waits
+//! for their locks is refused in turn.
 
 use std::sync::atomic::Ordering;
 
@@ -22,7 +23,7 @@ pub enum ScriptKind {
 }
 
 impl ScriptKind {
-    /// The command whose KILL ends it.
+    /// Returns the command whose KILL subcommand ends such a script.
     pub fn container(self) -> &'static str {
         match self {
             ScriptKind::Eval => "SCRIPT",
@@ -39,12 +40,13 @@ impl ScriptKind {
 }
 
 impl Shard {
-    /// A lock of this core is a long script's, until it is released.
+    /// Marks a lock on this shard as held by a busy script, until it is released.
     pub(in crate::shard) fn mark_busy(&mut self, ticket: Ticket, kind: ScriptKind) {
         self.transactions.busy.insert(ticket, kind);
     }
 
-    /// For what needs the whole node in a way that cannot be refused later, such as SAVE.
+    /// Fails with BUSY if a busy script holds locks. For commands such as SAVE, which need the whole node and cannot be
+    /// refused later.
     pub(in crate::shard) fn no_script_is_busy(&self) -> Outcome {
         if self.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
     }
@@ -64,7 +66,7 @@ impl Shard {
                     self.refuse_waiter(io, waiter, kind.busy());
                 }
             }
-            // They have not asked for their locks yet, and may be in line behind the script itself.
+            // These have not requested their locks yet, and may be queued after the script itself.
             for (parts, work) in std::mem::take(&mut self.transactions.under_way.waiting_whole) {
                 if self.can_refuse(&work) {
                     self.transactions.under_way.refused.push((work, kind.busy()));
@@ -75,7 +77,7 @@ impl Shard {
         }
     }
 
-    /// Marks those that wait for a busy lock and cannot be refused.
+    /// Marks as busy the waiters for a busy lock that cannot be refused.
     fn spread_busy(&mut self, io: &mut ShardIo, busy: Ticket, kind: ScriptKind) {
         let mut stuck = Vec::new();
         for (ticket, waiter) in self.transactions.locks.waiting_for(busy).filter(|(_, waiter)| !can_be_refused(waiter))
@@ -92,7 +94,7 @@ impl Shard {
         }
     }
 
-    /// A transaction of this core waits for a long script: so does whoever waits for what it holds on other cores.
+    /// Marks a transaction's locks on all shards as busy, because it waits for a busy script.
     pub(in crate::shard) fn on_stuck(&mut self, io: &mut ShardIo, transaction: usize, kind: ScriptKind) {
         for (core, ticket) in self.tickets_of(transaction).collect::<Vec<_>>() {
             self.notify(io, core, Notice::LockIsBusy(ticket, kind));
@@ -111,7 +113,7 @@ impl Shard {
                 self.answer_check_out(io, from, checkout);
             }
             Waiter::Job(job) => job(self, io, Err(error)),
-            Waiter::Round(_) | Waiter::SlotRemoval => unreachable!("they are not refused"),
+            Waiter::Round(_) | Waiter::SlotRemoval => unreachable!("this kind of work is never refused"),
         }
     }
 
@@ -138,7 +140,7 @@ impl Shard {
         }
     }
 
-    /// A transaction has ended without its locks.
+    /// Fails the work of a transaction that ended without its locks.
     pub(super) fn refuse_work(&mut self, io: &mut ShardIo, work: Work, error: Error) {
         match work {
             Work::Command { socket, batch } => {
@@ -157,7 +159,7 @@ impl Shard {
             }
             Work::Task { sender, .. } => sender.send(Err(error)),
             Work::Script(job) => self.on_script_transaction(io, job, Err(error)),
-            Work::Step { .. } | Work::Serve { .. } => unreachable!("they are not refused"),
+            Work::Step { .. } | Work::Serve { .. } => unreachable!("this kind of work is never refused"),
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Commands and transactions whose keys are on several cores: the coordinator's actions carried out, and the owners' side of it.
+//! Cross-shard commands and transactions: executes the coordinator's actions, and handles the key owners' side.
 //!
-//! The executing core is the client's own. A transaction is *ready* once all cores have handed out what it needs; ready ones run, and those who
-//! waited for a lock go on, at the end of each message and of each tick ([`Shard::run_unlocked`]), never inside of another command.
+//! A transaction executes on its client's shard. It is *ready* once all shards have lent the keys it needs. Ready
+//! transactions run, and waiters that were granted a lock resume, after each message and at the end of each tick
+//! ([`Shard::run_granted`]), never inside another command.
 //!
-//! When a client goes away before its transaction has run, that waits for nothing more and gives back what it has: others are not to queue behind
-//! the dead. While a block of it runs, the client stays: a block runs as a whole.
+//! If a client disconnects before its transaction has run, the transaction stops waiting and returns its keys, so that
+//! live clients do not queue after it. A client is kept while its block runs, because a block runs as a whole.
 
 use std::collections::VecDeque;
 
@@ -27,41 +28,41 @@ use crate::transaction::coordinator::{Action, Answer, Coordinator, ShardSet};
 use crate::transaction::locks::{Acquired, Claims, Mode, Ticket};
 use crate::transaction::waiters::{Name, Turn};
 
-/// What runs once all locks are held.
+/// The work that runs once all locks are held.
 pub enum Work {
     /// One command, in a batch of its own.
     Command { socket: SocketId, batch: Box<Batch> },
-    /// The block of a client that has said EXEC.
+    /// The block of a client that has sent EXEC.
     Block { socket: SocketId },
     /// The next commands of a client's running block, whose transaction holds the locks.
     Step { socket: SocketId },
-    /// A blocked command, whose turn was postponed until all its keys are at hand.
+    /// A blocked command whose turn was postponed until all its keys are available.
     Serve { turn: Turn, name: Name },
-    /// A task, which is told its transaction and ends it; and what it is to do under the locks.
+    /// A task, which receives the transaction's number and ends it itself. `traits` describes its work under the locks.
     Task { socket: SocketId, sender: Sender<Result<usize, Error>>, traits: Traits },
     /// A script, which ends the transaction itself.
     Script(Box<scripts::Job>),
 }
 
-/// What a task does on a core when it has a lock there, or was refused it.
+/// A closure that runs on a shard when its lock is granted or refused.
 pub type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo, Outcome)>;
 
-/// What a transaction that does not wait ends with. No client gets to see it.
+/// The result of a non-waiting transaction that finds a key locked. Clients never see it.
 const KEY_IS_LOCKED: Error = Error::text("TRYAGAIN a key is locked");
 
-/// A transaction of a client of this core.
+/// A transaction coordinated by this shard.
 pub struct Transaction {
     coordinator: Coordinator,
-    /// By shard, ascending. `None` while it is with its owner.
+    /// The check-outs in ascending shard order. A check-out is `None` while it is with the keys' owner.
     parts: Vec<(usize, Option<Box<CheckOut>>)>,
     work: Option<Work>,
-    /// What its work is told if it ends without having run.
+    /// The error that its work receives if it ends without running.
     refusal: Option<Error>,
 }
 
-/// Who waits for a lock of this core.
+/// A waiter for a lock on this shard.
 pub enum Waiter {
-    /// Commands that ran into a lock, and the core they came from. Granted, they run together.
+    /// Commands that hit a lock, and the shard they came from. They run together once it is granted.
     Commands {
         from: usize,
         batch: Box<Batch>,
@@ -70,7 +71,7 @@ pub enum Waiter {
         from: usize,
         checkout: Box<CheckOut>,
     },
-    /// Something rare to be done under the lock.
+    /// A rare operation to run under the lock.
     Job(Job),
     /// Blocked clients wait for this key.
     Round(Name),
@@ -78,35 +79,36 @@ pub enum Waiter {
     SlotRemoval,
 }
 
-/// What locks made wait, and what may go on now.
+/// This shard's transactions in progress, and the work that is waiting for locks or ready to resume.
 #[derive(Default)]
 pub struct UnderWay {
     slab: slab::Slab<Transaction>,
-    /// Those that hold all their locks and have not run yet.
+    /// Transactions that hold all their locks and have not run yet.
     ready: Vec<usize>,
-    /// The work of those that have ended without their locks.
+    /// The work of transactions that ended without their locks.
     pub(super) refused: Vec<(Work, Error)>,
-    /// Who was granted a lock and has not gone on yet.
+    /// Waiters that were granted a lock and have not resumed yet.
     pub(super) granted: Vec<(Ticket, Waiter)>,
-    /// What waits for the end of a pause.
+    /// Work that waits for a pause to end.
     pub(super) put_off: AllPutOff,
-    /// The check-outs that wait for locks of this core, by the core that asks and its transaction: the wait may be called off.
+    /// Check-outs waiting for locks on this shard, by requesting shard and transaction, so that they can be cancelled.
     pub(super) waiting: HashMap<(usize, usize), Ticket>,
-    /// What locks every key there is for a client or task of this core, or is about to.
+    /// This shard's transaction that holds, or is acquiring, the whole-node lock.
     whole: Option<usize>,
-    /// More of that kind. They begin one after another: thousands of them in the queues of all cores would hold up everybody else.
+    /// Further requests for the whole-node lock. They start one at a time, because thousands of them in every shard's
+    /// lock queue would stall all other clients.
     pub(super) waiting_whole: VecDeque<(Parts, Work)>,
 }
 
 impl UnderWay {
-    /// Whether somebody may go on.
+    /// Returns whether any work is ready to resume.
     fn is_waiting(&self) -> bool {
         !(self.granted.is_empty() && self.ready.is_empty() && self.refused.is_empty())
     }
 
-    /// Nothing is under way but so many transactions.
-    pub(super) fn are_still(&self, but: usize) -> bool {
-        self.slab.len() == but && !self.is_waiting() && self.put_off.is_empty() && self.waiting_whole.is_empty()
+    /// Returns whether nothing is in progress except `allowed` transactions.
+    pub(super) fn are_still(&self, allowed: usize) -> bool {
+        self.slab.len() == allowed && !self.is_waiting() && self.put_off.is_empty() && self.waiting_whole.is_empty()
     }
 
     pub(super) fn take_work(&mut self, number: usize) -> Option<Work> {
@@ -117,7 +119,7 @@ impl UnderWay {
         self.slab[number].work = Some(work);
     }
 
-    /// What a transaction has asked of each core, to be asked again.
+    /// Returns fresh copies of a transaction's requests to each shard, for a retry.
     pub(super) fn parts_again(&self, number: usize) -> Parts {
         let again = |(shard, part): &(usize, Option<Box<CheckOut>>)| Some((*shard, Box::new(part.as_ref()?.again())));
         self.slab[number].parts.iter().filter_map(again).collect()
@@ -127,7 +129,7 @@ impl UnderWay {
 impl Shard {
     // The coordinator's side
 
-    /// Begins a transaction; its number on this core.
+    /// Begins a transaction and returns its number on this shard.
     pub(in crate::shard) fn begin(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> usize {
         self.begin_with(io, plan.into_parts(), work)
     }
@@ -155,7 +157,7 @@ impl Shard {
         number
     }
 
-    /// Carries out what the coordinator wants.
+    /// Executes the coordinator's actions.
     fn act(&mut self, io: &mut ShardIo, number: usize, actions: Vec<Action>) {
         for action in actions {
             match action {
@@ -192,7 +194,7 @@ impl Shard {
 
     fn send_check_out(&mut self, io: &mut ShardIo, number: usize, shard: usize, waits: bool) {
         let Some(mut checkout) = self.part(number, shard).take() else {
-            unreachable!("what is with its owner is not asked for");
+            unreachable!("a check-out in flight is not sent again");
         };
         checkout.waits = waits;
         if shard == self.id {
@@ -204,7 +206,7 @@ impl Shard {
 
     fn send_check_in(&mut self, io: &mut ShardIo, number: usize, shard: usize) {
         let Some(checkout) = self.part(number, shard).take() else {
-            unreachable!("only what was handed out is given back");
+            unreachable!("only granted check-outs are checked in");
         };
         if shard == self.id {
             self.on_check_in(io, checkout);
@@ -213,7 +215,7 @@ impl Shard {
         }
     }
 
-    /// A core has answered.
+    /// Handles a shard's answer to a check-out.
     pub(in crate::shard) fn on_checked_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
         let number = checkout.transaction;
         let answer = if checkout.granted {
@@ -236,7 +238,7 @@ impl Shard {
         self.act(io, number, actions);
     }
 
-    /// Lets the entries of other cores in. Whether a watched key has changed.
+    /// Installs the entries borrowed from other shards. Returns whether a watched key has changed.
     fn accept_borrowed(&mut self, number: usize) -> bool {
         let mut broken = false;
         for (shard, part) in &mut self.transactions.under_way.slab[number].parts {
@@ -250,8 +252,8 @@ impl Shard {
         broken
     }
 
-    /// Gives a transaction the notes of what was done to its borrowed keys, for their owners. Due before another transaction runs, which a block
-    /// that waits for a task lets happen.
+    /// Moves the change records of borrowed keys into their transaction, for the owners. Must run before another
+    /// transaction does, which can happen while a block waits for a task.
     pub(super) fn collect_changes(&mut self, number: usize) {
         let part = self.transactions.under_way.slab[number].parts.iter().find_map(|(_, part)| part.as_ref());
         self.invalidate_borrowed(part.map(|part| (part.author_core.unwrap_or(self.id), part.author)));
@@ -259,7 +261,7 @@ impl Shard {
         changes.iter().for_each(|(change, key)| self.note_for_owner(number, change, key));
     }
 
-    /// The owner of a borrowed key is told of this when the key comes home.
+    /// Records a change to a borrowed key, which its owner processes when the key is returned.
     pub(in crate::shard) fn note_for_owner(&mut self, number: usize, change: &Change, key: &[u8]) {
         let owner = self.slots.core_of(change.hash.slot);
         if let Some(part) = self.part(number, owner) {
@@ -267,7 +269,7 @@ impl Shard {
         }
     }
 
-    /// The locks that a transaction holds, with their cores.
+    /// Returns the locks that a transaction holds, with their shards.
     pub(in crate::shard) fn tickets_of(&self, number: usize) -> impl Iterator<Item = (usize, Ticket)> {
         self.transactions.under_way.slab[number]
             .parts
@@ -275,12 +277,12 @@ impl Shard {
             .filter_map(|(shard, part)| Some((*shard, part.as_ref()?.ticket?)))
     }
 
-    /// The transaction of this core that has the whole-node lock, or is next to get it.
+    /// Returns this shard's transaction that holds the whole-node lock, or is next to get it.
     pub(in crate::shard) fn whole_node_transaction(&self) -> Option<usize> {
         self.transactions.under_way.whole
     }
 
-    /// The work is done: all entries go home, and the locks are released.
+    /// Ends a transaction: returns all borrowed entries and releases the locks.
     pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
         let here = self.id;
         self.collect_changes(number);
@@ -294,14 +296,14 @@ impl Shard {
         self.give_back_all(io, number);
     }
 
-    /// Sends home whatever a transaction has with it, and releases the locks.
+    /// Checks in all of a transaction's parts, which releases its locks.
     pub(super) fn give_back_all(&mut self, io: &mut ShardIo, number: usize) {
         let mut actions = Vec::new();
         self.transactions.under_way.slab[number].coordinator.ran(&mut actions);
         self.act(io, number, actions);
     }
 
-    /// Runs what holds all its locks.
+    /// Runs a transaction that holds all its locks.
     fn run_transaction(&mut self, io: &mut ShardIo, number: usize) {
         if self.gates.paused && self.put_off_transaction(io, number) {
             return;
@@ -347,12 +349,13 @@ impl Shard {
 
     pub(in crate::shard) fn on_check_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
         if checkout.locked {
-            // A step of a block that has begun. What it meets as expired it may have written itself: that goes there, and into the block's log.
+            // This is a step of a running block. The block may have written an expired key itself, so the removal must
+            // happen there, in the block's log.
             self.data.keyspace.set_expiry_mode(ExpiryMode::Hidden);
             self.hand_out(io, from, None, checkout);
             self.rest_expiry_mode();
         } else if checkout.waits {
-            // They stay with it: a pause may have it ask once more.
+            // The check-out keeps its claims, because a pause may make it ask again.
             let (claims, number) = (checkout.claims.clone(), checkout.transaction);
             if let Some(ticket) = self.acquire(&claims, Waiter::CheckOut { from, checkout }) {
                 self.transactions.under_way.waiting.insert((from, number), ticket);
@@ -406,9 +409,9 @@ impl Shard {
         }
     }
 
-    // Locks of this core
+    // Locks on this shard
 
-    /// Locks now or later; the waiter goes on in [`Shard::run_unlocked`]. Returns its ticket if it has to wait.
+    /// Acquires locks now or later. The waiter resumes in [`Shard::run_granted`]. Returns its ticket if it has to wait.
     pub(in crate::shard) fn acquire(&mut self, claims: &Claims, waiter: Waiter) -> Option<Ticket> {
         let waits = match self.transactions.locks.acquire(claims, waiter) {
             Acquired::Now(ticket, waiter) => {
@@ -424,14 +427,14 @@ impl Shard {
         waits
     }
 
-    /// Locks now or not at all.
+    /// Acquires locks only if they are free now.
     pub(in crate::shard) fn try_lock(&mut self, claims: &Claims) -> Option<Ticket> {
         let ticket = self.transactions.locks.try_acquire(claims);
         self.set_lock_gate();
         ticket
     }
 
-    /// Releases a lock, unless blocked clients are to be served under it first.
+    /// Releases a lock, unless blocked clients must be served under it first.
     pub(in crate::shard) fn release_lock(&mut self, ticket: Ticket) {
         if !self.transactions.ready_keys.is_idle() && self.claim_ready(ticket) {
             return;
@@ -444,7 +447,7 @@ impl Shard {
         self.gates.locks = !self.transactions.locks.is_idle();
     }
 
-    /// Runs `job` with a lock on this core: at once if that is free.
+    /// Runs `job` under a lock on this shard, immediately if the lock is free.
     pub(in crate::shard) fn run_locked(&mut self, io: &mut ShardIo, claims: &Claims, job: Job) {
         match self.transactions.locks.try_acquire(claims) {
             Some(ticket) => {
@@ -455,7 +458,7 @@ impl Shard {
         }
     }
 
-    /// Lets everybody go on who waited for locks and has them now.
+    /// Resumes all work that has been granted its locks.
     pub(in crate::shard) fn run_unlocked(&mut self, io: &mut ShardIo) {
         self.go_on_after_pause(io);
         loop {
@@ -510,9 +513,9 @@ impl Shard {
         }
     }
 
-    // A command over several cores
+    // Cross-shard commands
 
-    /// Starts a command whose keys are on several cores; until it has run, nothing else of the client does.
+    /// Starts a command whose keys are on several shards. The client is paused until it has run.
     pub(in crate::shard) fn start_transaction(
         &mut self,
         io: &mut ShardIo,
@@ -525,7 +528,8 @@ impl Shard {
         client.block.transaction = Some(self.begin(io, plan, Work::Command { socket, batch }));
     }
 
-    /// Begins what locks every key there is, when those before it on this core are through. Its number, if it has begun.
+    /// Begins a whole-node transaction, or queues it after this shard's earlier ones. Returns its number if it has
+    /// begun.
     pub(in crate::shard) fn begin_whole(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> Option<usize> {
         if self.transactions.under_way.whole.is_some()
             || !self.transactions.under_way.waiting_whole.is_empty()
@@ -538,7 +542,8 @@ impl Shard {
         self.transactions.under_way.whole
     }
 
-    /// Begins the next of those, if none is under way. A script that may do without is left to [`Shard::retry_next_script`].
+    /// Begins the next queued whole-node transaction, if none is in progress. A script that may not need the lock is
+    /// left to [`Shard::retry_next_script`].
     pub(super) fn begin_next_whole(&mut self, io: &mut ShardIo) {
         while self.transactions.under_way.whole.is_none()
             && !self.defers_next_whole()
@@ -552,8 +557,9 @@ impl Shard {
         }
     }
 
-    /// Lets the script at the head of that queue try without the whole-node lock: what was in its way may have been only the lock before it. Otherwise one
-    /// such lock would force every later script with undeclared keys to take it too, for as long as they keep coming.
+    /// Lets the script at the head of the queue try without the whole-node lock, since only the previous whole-node
+    /// lock may have been in its way. Otherwise one such lock would force every later script with undeclared keys to
+    /// take it too, for as long as they keep coming.
     #[cold]
     fn retry_next_script(&mut self, io: &mut ShardIo) {
         match self.transactions.under_way.waiting_whole.pop_front() {
@@ -564,7 +570,7 @@ impl Shard {
         self.begin_next_whole(io);
     }
 
-    /// Begins what has waited for its turn, unless its client is gone. Its number.
+    /// Begins a queued transaction and returns its number, unless its client has disconnected.
     pub(super) fn begin_late(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
         let client = match work {
             Work::Command { socket, .. } | Work::Block { socket } => Some(socket),
@@ -580,8 +586,8 @@ impl Shard {
         Some(number)
     }
 
-    /// Whether a client is there that can still be answered. Who has ended its side can; who has closed is not told apart from that until something
-    /// was sent.
+    /// Returns whether a client can still be answered. A half-closed client can, and a closed one looks the same until
+    /// something is sent.
     fn still_waits(&mut self, io: &mut ShardIo, socket: SocketId) -> bool {
         if io.fd(socket).is_some_and(net::is_broken) {
             self.close(io, socket);
@@ -589,12 +595,12 @@ impl Shard {
         self.clients.get_mut(socket).is_some()
     }
 
-    /// The client of a transaction is gone. If that has not run yet, it waits for nothing more.
+    /// Cancels the transaction of a disconnected client, if it has not run yet.
     pub(in crate::shard) fn call_off(&mut self, io: &mut ShardIo, number: usize, client: SocketId) {
         let Some(transaction) = self.transactions.under_way.slab.get_mut(number) else { return };
         match &transaction.work {
             Some(Work::Command { socket, .. } | Work::Block { socket }) if *socket == client => {}
-            // It has run, or another one has its number.
+            // It has already run, or its number was reused.
             _ => return,
         }
         transaction.coordinator.abort();
@@ -603,21 +609,21 @@ impl Shard {
         }
     }
 
-    /// On the owner: a transaction of that core wants its locks no more, if it waits for them.
+    /// On the owner: cancels another shard's lock request, if it is still waiting.
     pub(in crate::shard) fn end_wait_for_locks(&mut self, io: &mut ShardIo, from: usize, number: usize) {
         let Some(ticket) = self.transactions.under_way.waiting.remove(&(from, number)) else { return };
         match self.transactions.locks.cancel(ticket, &mut self.transactions.under_way.granted) {
             Some(Waiter::CheckOut { from, checkout }) => self.answer_check_out(io, from, checkout),
-            Some(_) => unreachable!("only check-outs are called off"),
-            // It has been granted, and is about to go on.
+            Some(_) => unreachable!("only check-outs are cancelled"),
+            // The lock was already granted, and the waiter is about to resume.
             None => {}
         }
         self.set_lock_gate();
-        // Who waited for it alone goes on.
+        // Resume the waiters that were blocked only by this request.
         io.tick_again();
     }
 
-    /// Locks everything on all cores for a task, which gets the number of the transaction to end.
+    /// Locks all keys on all shards for a task, which receives the number of the transaction to end.
     pub(in crate::shard) fn lock_all(
         &mut self,
         io: &mut ShardIo,

@@ -1,11 +1,12 @@
-//! Requests for all keys of a shard or of the node, deferred while a long script holds locks.
+//! Defers requests for all keys of a shard or of the node while a long script holds locks.
 //!
-//! No command overtakes a waiting request that it conflicts with. A DBSIZE, a SCAN or a snapshot that queued for the locks of
-//! a long script would therefore stall every client. It waits here instead, where it conflicts with nothing.
+//! No command overtakes a waiting request that it conflicts with. A DBSIZE, a SCAN or a snapshot that queued for a long
+//! script's locks would therefore stall every client. It waits here instead, where it conflicts with nothing.
 //!
 //! Invariants
-//! - a request is deferred only until the next long script ends or becomes busy, so a series of scripts cannot starve it
-//! - the stream of a primary is never deferred: reads on the replica depend on its place in the queues
+//! - A request is deferred only until the next long script ends or becomes busy, so a series of scripts cannot starve
+//!   it.
+//! - The primary's stream is never deferred, because reads on the replica depend on its place in the queues.
 
 use super::cross_core::{Job, Waiter, Work};
 use crate::shard::{Shard, ShardIo};
@@ -15,7 +16,7 @@ use crate::transaction::locks::Claims;
 pub(super) struct Deferred {
     /// Jobs that need all keys of this shard.
     jobs: Vec<(Claims, Job)>,
-    /// The requests in `UnderWay::waiting_whole` have waited for one long script already.
+    /// Whether the requests in `InProgress::waiting_whole` have already waited for one long script.
     is_overdue: bool,
 }
 

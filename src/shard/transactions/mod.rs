@@ -1,7 +1,9 @@
-//! Atomicity at work on one core: commands over several cores, MULTI, WATCH and blocking commands. The tables and state machines that these drive are in
-//! [`crate::transaction`].
+//! Atomicity on one shard: cross-shard commands, MULTI, WATCH and blocking commands. The tables and state machines that
+//! they drive are in [`crate::transaction`].
 //!
-//! Guarantee: commands and blocks are strictly serialisable wherever their keys are. Only this folder changes who holds or waits for a key.
+//! Invariants
+//! - Commands and blocks are strictly serialisable, wherever their keys are.
+//! - Only this folder changes the holders of and waiters for a key.
 
 pub mod blocking;
 pub mod busy;
@@ -32,7 +34,7 @@ pub struct Transactions {
     waiters: WaiterTable,
     ready_keys: ready_keys::ReadyKeys,
 
-    // For this core's clients
+    // For this shard's clients
     under_way: cross_core::UnderWay,
     blocked: blocking::BlockedClients,
 }
@@ -55,24 +57,24 @@ impl Transactions {
         &self.blocked
     }
 
-    /// Nothing is under way but so many transactions.
-    pub fn are_still(&self, but: usize) -> bool {
-        self.under_way.are_still(but) && self.deferred.is_empty() && self.ready_keys.are_still()
+    /// Returns whether nothing is in progress except `allowed` transactions.
+    pub fn are_still(&self, allowed: usize) -> bool {
+        self.under_way.are_still(allowed) && self.deferred.is_empty() && self.ready_keys.are_still()
     }
 
-    /// EXEC fails for whoever watches this key.
+    /// Marks a key as modified, so that EXEC fails for the clients that watch it.
     pub fn note_modified(&mut self, database: usize, hash: KeyHash) {
         self.watches.modified(database, hash);
     }
 
-    /// The same for every key of a database.
+    /// Marks every watched key of a database as modified.
     pub fn note_all_modified(&mut self, database: usize) {
         for hash in self.watches.in_database(database) {
             self.watches.modified(database, hash);
         }
     }
 
-    /// Takes out who waits for or watches keys in slots that go to another core.
+    /// Removes the waiters and watches for keys in slots that move to another shard.
     pub fn take_slots(&mut self, slots: &Range<u16>) -> (Vec<MovedQueue>, MovedVersions) {
         (self.waiters.take_slots(slots), self.watches.take_slots(slots))
     }

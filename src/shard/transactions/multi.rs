@@ -1,10 +1,12 @@
-//! MULTI: commands that wait in a block until EXEC runs them as one.
-//! EXEC fails here if a key has changed that `watch.rs` keeps the version of.
+//! MULTI and EXEC: queues commands in a block and runs them atomically. EXEC fails if a key watched through `watch.rs`
+//! has changed.
 //!
-//! A block runs on one of three ways: at once, when all its keys are on the client's core and nobody has them locked; as one message, when
-//! they are all on one other core; as a transaction otherwise. Commands that concern more than keys run only on the client's core, through the same
-//! functions as outside of a block; one that needs a task is waited for, with all locks held. A block with commands over the whole keyspace
-//! locks all of it, and fetches keys of other cores for the commands between two of that kind, which find all keys where they belong.
+//! A block runs in one of three ways: immediately, if all its keys are on the client's shard and unlocked; as one
+//! message, if they are all on one other shard; otherwise as a transaction.
+//!
+//! Server commands run only on the client's shard, through the same functions as outside a block. If one needs a task,
+//! the block waits for it with all locks held. A block with whole-keyspace commands locks everything. It fetches remote
+//! keys only for the commands between two of those, which thus find every key on its owner.
 
 use super::cross_core::Work;
 use crate::base::clock;
@@ -35,7 +37,7 @@ pub const NOT_IN_BLOCK: Error = Error::text("ERR Command not allowed inside a tr
 
 impl Shard {
     pub(super) fn multi(&mut self, client: &mut Client) {
-        debug_assert!(client.block.queued.is_none(), "a second MULTI is refused like whatever may not be queued");
+        debug_assert!(client.block.queued.is_none(), "a nested MULTI is refused before it gets here");
         let batch = self.batches.take();
         let (database, failed) = (client.session.database, false);
         let traits = Traits::default();
@@ -52,7 +54,7 @@ impl Shard {
         args: &Args<'_>,
     ) {
         match server {
-            // Its replies are those of the block.
+            // The block writes the reply to EXEC.
             Server::Exec => {
                 if let Err(error) = self.exec(io, client) {
                     self.answer(client, id, args, |_, _, _| Err(error));
@@ -81,7 +83,7 @@ impl Shard {
         }
     }
 
-    /// Queues a command of a client that has said MULTI.
+    /// Queues a command of a client that is in MULTI.
     #[cold]
     pub(in crate::shard) fn enqueue(
         &mut self,
@@ -121,7 +123,7 @@ impl Shard {
         Some(())
     }
 
-    /// EXEC. The reply is the block's; errors are the caller's to write.
+    /// Runs EXEC. The block writes the reply, and the caller writes any error.
     pub(super) fn exec(&mut self, io: &mut ShardIo, client: &mut Client) -> Outcome {
         client.session.modes.in_multi = false;
         let multi = client.block.queued.take().ok_or(EXEC_WITHOUT)?;
@@ -133,7 +135,7 @@ impl Shard {
             self.forget_watched(io, watched);
             return Err(error);
         }
-        // Only the client's core refuses single commands of a block.
+        // Only the client's shard can refuse individual commands of a block.
         if client.session.restricted_user().is_some_and(|user| !self.allows_block(user, &batch)) {
             needs = needs.max(Needs::Home);
         }
@@ -160,7 +162,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Whether there is memory for a block.
+    /// Evicts to make room for a block, or aborts it.
     fn afford(&mut self, flags: Flags) -> Outcome {
         if !self.gates.memory_limit {
             return Ok(());
@@ -168,7 +170,7 @@ impl Shard {
         self.make_room_for(flags).map_err(|error| aborted_by(&error))
     }
 
-    /// Runs a block where its keys are.
+    /// Runs a block on the shard that has its keys, or as a transaction.
     fn place_block(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
         let Some(only) = self.only_shard(client, &watched, needs) else {
             return self.start_block_transaction(io, client, watched, needs);
@@ -182,17 +184,17 @@ impl Shard {
         let broken = !watched.iter().all(|watched| self.is_unchanged(io, watched));
         self.forget_watched(io, watched);
         if needs == Needs::Answers {
-            // It waits for tasks, as a transaction does, and what the client has sent behind it waits with it.
+            // The block waits for tasks as a transaction does, so the client's later commands must wait too.
             client.paused_by.add(PauseReason::TRANSACTION);
         }
         self.start_block(io, client, None, broken);
     }
 
-    /// The one core that a block can run on without a transaction.
+    /// Returns the single shard on which a block can run without a transaction, if there is one.
     fn only_shard(&self, client: &Client, watched: &[Watched], needs: Needs) -> Option<usize> {
         let slots = &self.slots;
         if needs > Needs::Home {
-            // Answers of other cores are waited for with the keys locked; without keys there is nothing to lock.
+            // Keys must be locked while the block waits for other shards, but without keys there is nothing to lock.
             let locks_nothing = needs == Needs::Answers && watched.is_empty() && !self.names_keys(client);
             return locks_nothing.then_some(self.id);
         }
@@ -200,7 +202,7 @@ impl Shard {
             return Some(self.id);
         }
         let batch = &client.block.running.as_ref()?.batch;
-        // A message without commands would tell nobody whom it belongs to.
+        // A batch without commands would not identify its client.
         let home = needs == Needs::Home || batch.requests.is_empty();
         let mut only = home.then_some(self.id);
         let mut several = false;
@@ -226,8 +228,8 @@ impl Shard {
         })
     }
 
-    /// Whether no lock is in the way of a block whose keys are all on this core. What is watched counts: a change that is answered may still be
-    /// on its way back here.
+    /// Returns whether a block with only local keys is free of lock conflicts. Watched keys count, because an
+    /// acknowledged change may still be on its way back here.
     fn is_block_free(&self, client: &Client, watched: &[Watched]) -> bool {
         let Some(running) = &client.block.running else { return true };
         let unlocked = |watched: &Watched| self.transactions.locks.is_free(lock_key(watched.hash), Mode::Shared);
@@ -235,7 +237,7 @@ impl Shard {
             && running.batch.requests.iter().all(|request| self.is_free(request.command, &running.batch.args(request)))
     }
 
-    /// Whether no lock is in the way of a command whose keys are all on this core.
+    /// Returns whether a command with only local keys is free of lock conflicts.
     pub(in crate::shard) fn is_free(&self, id: CommandId, args: &Args<'_>) -> bool {
         let mut free = true;
         for_each_lock(self.commands.get(id), args, self.data.keyspace.hasher(), |key, mode| {
@@ -251,7 +253,7 @@ impl Shard {
         } else if let Some(running) = &client.block.running {
             self.plan_block(&mut plan, &running.batch);
         }
-        // They are forgotten behind the check-out on the way to each owner, so the owner still knows them when it compares.
+        // Unwatch after the check-out has been sent, so that each owner still has the versions when it compares them.
         client.block.unwatch_after = watched.clone();
         watched.into_iter().for_each(|watched| plan.watched(watched));
         client.paused_by.add(PauseReason::TRANSACTION);
@@ -262,7 +264,7 @@ impl Shard {
         };
     }
 
-    /// Sends a block to the core that has all its keys.
+    /// Sends a block to the shard that has all its keys.
     fn send_block(&mut self, io: &mut ShardIo, client: &mut Client, shard: usize, watched: Vec<Watched>) {
         let Some(mut running) = client.block.running.take() else { return };
         if client.tracking.is_some() {
@@ -276,7 +278,7 @@ impl Shard {
         io.post(shard, Message::Requests(running.batch));
     }
 
-    /// Runs the client's block: all its keys are here and free, or held by the transaction.
+    /// Runs the client's block. All its keys are here and unlocked, or held by `transaction`.
     pub(super) fn start_block(
         &mut self,
         io: &mut ShardIo,
@@ -310,7 +312,7 @@ impl Shard {
         }
     }
 
-    /// Runs the client's block, or answers why not.
+    /// Runs the client's block, or replies with the reason why it cannot run.
     pub(super) fn run_block(&mut self, io: &mut ShardIo, client: &mut Client, verdict: &Verdict) {
         let Some(running) = &mut client.block.running else { return };
         let count = running.batch.requests.len();
@@ -330,7 +332,7 @@ impl Shard {
         }
     }
 
-    /// Whether the client's output has to stay here, because the reply of its running block may be replaced.
+    /// Returns whether the client's output must be held, because the reply of its running block may be replaced.
     #[cold]
     pub(in crate::shard) fn holds_tentative_reply(client: &mut Client) -> bool {
         let fits = client.written_bytes() <= TENTATIVE_REPLY_BYTES;
@@ -341,7 +343,8 @@ impl Shard {
         tentative.start.is_some()
     }
 
-    /// The writes of a block whose slot is lost are removed with the slot's keys, so they must not be acknowledged.
+    /// Withdraws the reply of a block whose slot was lost. Its writes are removed with the slot's keys, so they must
+    /// not be acknowledged.
     fn revoke_if_lost(&mut self, client: &mut Client, Tentative { slot, start }: Tentative) {
         let Err(error) = self.check_slot_kept(slot, client.routing) else { return };
         let Some(start) = start else {
@@ -354,7 +357,8 @@ impl Shard {
         self.mute(client, start);
     }
 
-    /// What becomes of a block, now that everything it needs is at hand. It may have waited for that since EXEC was looked at.
+    /// Decides whether a block runs, now that its keys are available. The node's state may have changed since EXEC was
+    /// checked.
     fn judge(&mut self, batch: &Batch, traits: Traits, broken: bool) -> Verdict {
         if self.gates.cluster
             && let Err(redirection) = self.check_block_slot(batch, traits)
@@ -369,7 +373,7 @@ impl Shard {
         }
     }
 
-    /// Begins the reply of EXEC, or writes all of it where the block does not run.
+    /// Writes the header of EXEC's reply, or the whole reply if the block does not run.
     fn begin_reply(&mut self, client: &mut Client, verdict: &Verdict, commands: usize) {
         let mut writer = Writer::new(&mut client.output.ready, client.session.proto);
         match verdict {
@@ -382,7 +386,7 @@ impl Shard {
         }
     }
 
-    /// Runs commands of the client's block until one needs a task or keys of other cores, or all have run.
+    /// Runs the client's block until a command needs a task or remote keys, or all have run.
     pub(in crate::shard) fn go_on_with_block(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(mut running) = client.block.running.take() else { return };
         while running.next < running.batch.requests.len() {
@@ -399,7 +403,7 @@ impl Shard {
         self.finish_block(io, client, *running);
     }
 
-    /// The keys of the next commands are here: these run, the keys go home, and the block goes on.
+    /// Runs the commands whose keys have been fetched, returns the keys, and continues the block.
     pub(super) fn run_step(&mut self, io: &mut ShardIo, client: &mut Client, step: usize) {
         if let Some(running) = &mut client.block.running
             && std::mem::take(&mut running.is_probing)
@@ -434,7 +438,7 @@ impl Shard {
         }
         running.log = self.data.log.leave_block();
         self.mute(client, start);
-        // What was fetched for some commands goes home with a transaction of their own.
+        // Keys fetched for a step are returned by that step's own transaction.
         if let Some(number) = running.transaction.filter(|_| !running.fetches) {
             self.collect_changes(number);
         }
@@ -443,8 +447,8 @@ impl Shard {
         }
     }
 
-    /// Fetches the keys of the next commands of a block that has everything locked, up to the first that is more than a function over its keys. Whether any
-    /// are on other cores.
+    /// Fetches the keys for the next commands of a block that has locked everything, up to the first that is not a
+    /// plain data command. Returns whether any key is on another shard.
     fn fetch(&mut self, io: &mut ShardIo, client: &Client, running: &mut Running) -> bool {
         let mut plan = Plan::new(&self.slots, client.socket);
         running.fetched = running.next;
@@ -464,7 +468,7 @@ impl Shard {
         away
     }
 
-    /// Drops what a client does not want to be answered.
+    /// Drops the reply that was just written if the client is muted.
     fn mute(&mut self, client: &mut Client, start: ReplyStart) {
         if client.output.muted {
             client.drop_reply(start);
@@ -532,9 +536,9 @@ impl Shard {
         self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
     }
 
-    // A block on the core that has all its keys
+    // A block on the shard that has all its keys
 
-    /// Whether a block that came from another core runs.
+    /// Decides whether a block from another shard runs.
     pub(in crate::shard) fn check_block(&mut self, io: &mut ShardIo, batch: &mut Batch) -> bool {
         let Some(mut block) = batch.block.take() else { return true };
         let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
@@ -545,7 +549,7 @@ impl Shard {
         runs
     }
 
-    /// Gives a client the replies of its block, which ran on another core.
+    /// Gives a client the replies of its block, which ran on another shard.
     pub(in crate::shard) fn deliver_block(&mut self, io: &mut ShardIo, batch: &Batch, verdict: &Verdict) {
         let Some(first) = batch.requests.first() else { return };
         let socket = first.origin.socket;
@@ -582,7 +586,7 @@ impl Shard {
         });
     }
 
-    /// Shows EXEC to monitors, behind the commands of its block.
+    /// Shows EXEC to monitors, after the commands of its block.
     fn show_exec(&mut self, io: &mut ShardIo, client: &mut Client) {
         if self.gates.monitors {
             let exec: OwnedArgs = ["EXEC"].into_iter().collect();
@@ -591,7 +595,7 @@ impl Shard {
     }
 }
 
-/// The answer to EXEC where it was refused itself.
+/// Returns the EXECABORT reply for an EXEC that was itself refused.
 pub fn aborted_by(error: &Error) -> Error {
     let text = error.message();
     Error::concat(&[b"EXECABORT Transaction discarded because of: ", text.strip_prefix(b"ERR ").unwrap_or(text)])

@@ -1,12 +1,15 @@
-//! What was under way when clients were paused: it waited for a lock, another core or a key, and its turn comes in the pause.
+//! Postpones work that was in flight when a client pause began: it waited for a lock, another shard or a key, and
+//! became runnable during the pause.
 //!
-//! Guarantees
-//! - nothing that replicas would be told of runs in a pause: it waits for the end, as if it had been sent in the pause
-//! - it holds no locks meanwhile, so a change of role does not wait for it; when it runs after all, the new role decides
-//! - commands of one connection for one core stay in order: what comes behind one that waits, waits too, and all go on in the order in which they
-//!   came to this core, wherever they waited before, and before anything that comes later
+//! Invariants
+//! - Nothing that propagates to replicas runs during a pause. It waits for the end, as if it had been sent during the
+//!   pause.
+//! - Postponed work holds no locks, so a role change does not wait for it. When it finally runs, the new role applies.
+//! - One connection's commands for one shard stay in order. Commands after a postponed one are postponed too. All
+//!   resume in their order of arrival on this shard, wherever they waited before, and ahead of later commands.
 //!
-//! Bounded by what clients may have under way: from the start of the pause on they send nothing more that writes.
+//! The queue is bounded by the clients' limits on requests in flight, since they send no further writes once the pause
+//! starts.
 
 use std::collections::BTreeMap;
 
@@ -19,20 +22,20 @@ use crate::session::batch::{Batch, Request};
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::checkout::Parts;
 
-/// What waits for the end of a pause.
+/// Work that waits for a pause to end.
 pub enum PutOff {
-    /// Commands or a block of clients of that core.
+    /// Commands or a block from clients of shard `from`.
     Commands { from: usize, batch: Box<Batch> },
-    /// What a transaction asks of each core, and what it does then.
+    /// A transaction's requests to each shard, and its work.
     Transaction { parts: Parts, work: Work },
 }
 
-/// All that waits for it on one core.
+/// All postponed work on one shard.
 #[derive(Default)]
 pub struct AllPutOff {
-    /// By arrival, among those who ask for locks here.
+    /// The work by arrival number, which is shared with this shard's lock requests.
     waiting: BTreeMap<u64, PutOff>,
-    /// Whose commands are among them: connections, and their cores.
+    /// The connections that have postponed commands, with their shards.
     senders: HashSet<(usize, SocketId)>,
 }
 
@@ -43,19 +46,19 @@ impl AllPutOff {
 }
 
 impl Shard {
-    /// Whether a connection of that core has commands here that wait for the end of a pause.
+    /// Returns whether a connection of shard `from` has postponed commands here.
     pub(in crate::shard) fn has_put_off(&self, from: usize, socket: SocketId) -> bool {
         self.transactions.under_way.put_off.senders.contains(&(from, socket))
     }
 
-    /// Whether commands that could run now have to wait for the end of a pause.
+    /// Returns whether otherwise runnable commands must wait for a pause to end.
     pub(in crate::shard) fn waits_for_pause(&self, from: usize, requests: &[Request]) -> bool {
         self.gates.paused
             && (self.traits_of(requests).propagate()
                 || requests.iter().any(|request| self.has_put_off(from, request.origin.socket)))
     }
 
-    /// `arrival`: when the commands came, if they have waited for a lock since.
+    /// Postpones a batch until the pause ends. `arrival` is its arrival number, if it has already waited for a lock.
     pub(in crate::shard) fn put_off(&mut self, arrival: Option<u64>, from: usize, batch: Box<Batch>) {
         let arrival = arrival.unwrap_or_else(|| self.transactions.locks.next_arrival());
         let all = &mut self.transactions.under_way.put_off;
@@ -63,7 +66,8 @@ impl Shard {
         all.waiting.insert(arrival, PutOff::Commands { from, batch });
     }
 
-    /// Whether a transaction that has everything has to wait for the end of a pause. Then it gives all back, to ask for it again.
+    /// Postpones a ready transaction if it must wait for a pause to end, releasing its locks for a later retry. Returns
+    /// whether it did.
     pub(super) fn put_off_transaction(&mut self, io: &mut ShardIo, number: usize) -> bool {
         let Some(work) = self.transactions.under_way.take_work(number) else { return false };
         if !self.traits_of_work(&work).propagate() {
@@ -95,7 +99,7 @@ impl Shard {
         }
     }
 
-    /// Lets everything go on that a pause has put off, once that is over.
+    /// Resumes all postponed work once the pause is over.
     #[inline]
     pub(in crate::shard) fn go_on_after_pause(&mut self, io: &mut ShardIo) {
         if !self.transactions.under_way.put_off.is_empty() && !self.is_paused() {
@@ -107,7 +111,8 @@ impl Shard {
     fn run_put_off(&mut self, io: &mut ShardIo) {
         for waiting in std::mem::take(&mut self.transactions.under_way.put_off).waiting.into_values() {
             match waiting {
-                // Whatever is held back has come later, and so has what waits for a client to read: to wait with that would be to run behind it.
+                // Run directly. Held-back batches arrived later, as did those waiting for a client to read, so queueing
+                // with them would reorder commands.
                 PutOff::Commands { from, batch } => self.run_whole(io, from, batch),
                 PutOff::Transaction { parts, work } if parts.iter().any(|(_, part)| part.claims.whole().is_some()) => {
                     self.transactions.under_way.waiting_whole.push_back((parts, work));

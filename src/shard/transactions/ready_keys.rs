@@ -1,17 +1,20 @@
-//! Serving blocked clients, on the core that owns the keys they wait for.
+//! Serves blocked clients, on the shard that owns the keys they wait for.
 //!
-//! When a change makes a key ready for somebody, its lock is taken before anybody else can see the key: at once where the change was made without a
-//! lock, else from the transaction that made it, which keeps its locks here until the waiters are through. Then the key is offered to its
-//! waiters one after another (a round, see [`waiters`](crate::transaction::waiters)): the entry visits the waiter's core and comes back. So an offer holds
-//! its lock for one journey and never waits for another. Thousands may wait for one stream only to read it: those of a core are served in one visit.
+//! When a change makes a key ready for a waiter, the key is locked before any other command can see it. A change made
+//! without a lock takes one immediately. A transaction keeps its locks on this shard until the waiters are served. The
+//! key is then offered to its waiters one at a time (a *round*, see [`waiters`](crate::transaction::waiters)): the
+//! entry visits the waiter's shard and comes back. An offer thus holds its lock for one round trip and never waits for
+//! another lock. Thousands of clients may block on one stream only to read it, so all readers on a shard are served in
+//! one visit.
 //!
-//! A command that needs another key beside (BLMOVE's destination) gets that from its owner while the offer is with the waiter's core, if it can be locked at
-//! once. If not, waiting for it with the offered key locked could end in a deadlock. So the offer goes back, its lock is released, and an
-//! ordinary transaction over all keys of the command serves it; meanwhile the round goes on without a lock, so that nobody who waits behind is
-//! served before. Checking in the offered key, the transaction lets a new round begin under its own lock. So a lock is held while another is
-//! waited for by transactions only, which cannot deadlock.
+//! A command that needs a second key (BLMOVE's destination) borrows it while the offer is on the waiter's shard, if it
+//! can be locked immediately. Otherwise, waiting for it with the offered key locked could deadlock. The offer is then
+//! returned, its lock is released, and an ordinary transaction over all the command's keys serves the waiter. Meanwhile
+//! the round stays open without a lock, so that no later waiter is served first. When the transaction checks the
+//! offered key in, a new round begins under its lock. Only transactions ever wait for a lock while holding one, and
+//! they cannot deadlock.
 //!
-//! While clients are paused nobody is served; the keys are looked at again when the pause is over.
+//! No waiter is served during a client pause. The keys are rechecked when it ends.
 
 use std::collections::VecDeque;
 
@@ -26,42 +29,42 @@ use crate::transaction::checkout::{CheckOut, Plan, lock_key};
 use crate::transaction::locks::{Claims, Mode, Ticket};
 use crate::transaction::waiters::{Name, Turn};
 
-/// A key on its way to a waiter and back.
+/// A ready key on its way to a waiter and back.
 pub struct ReadyKey {
     turn: Turn,
-    /// Who is served after it in the same visit: all of them only read.
+    /// Further waiters served in the same visit. All of them only read.
     readers: Vec<Turn>,
     name: Name,
     checkout: Box<CheckOut>,
-    /// It comes back to wait, without its lock, until a transaction has served the waiter.
+    /// Whether the key is returned unserved, to wait without its lock until a transaction has served the waiter.
     postponed: bool,
 }
 
-/// A turn on the waiter's core, with the key at hand.
+/// A waiter's turn on its own shard, with the key available.
 pub struct Serving {
     turn: Turn,
     name: Name,
-    /// `None`: the key is one of this core.
+    /// The borrowed key, or `None` if this shard owns it.
     offer: Option<Box<ReadyKey>>,
 }
 
-/// The rounds of one core.
+/// The rounds in progress on one shard.
 #[derive(Default)]
 pub struct ReadyKeys {
-    /// The lock that each round holds its key with.
+    /// The lock under which each round holds its key.
     locks: HashMap<Name, Ticket>,
-    /// How many rounds go on under a lock.
+    /// Number of rounds running under each lock.
     rounds_of: HashMap<Ticket, usize>,
-    /// Rounds that can go on. One whose waiter was served here goes on before the next begins: so of several keys that a block has filled, they are
-    /// taken one after the other, as in Redis.
+    /// Rounds that can continue. A round whose waiter was served locally continues before the next begins, so that
+    /// several keys filled by one block are drained one after the other, as in Redis.
     pub(super) ready: VecDeque<Name>,
-    /// Keys that are ready and locked by who made them so.
+    /// Ready keys that are still locked by the transaction that made them ready.
     unclaimed: Names,
-    /// Keys that became ready while clients are paused.
+    /// Keys that became ready during a client pause.
     parked: Names,
 }
 
-/// Keys in the order in which they became ready, each once.
+/// A set of keys, in the order in which they became ready.
 #[derive(Default)]
 struct Names {
     list: Vec<Name>,
@@ -79,20 +82,20 @@ impl Names {
         }
     }
 
-    /// Empties it.
+    /// Removes and returns all keys.
     fn take(&mut self) -> Vec<Name> {
         std::mem::take(self).list
     }
 }
 
 impl ReadyKeys {
-    /// No key is kept for anybody, whoever holds its lock.
+    /// Returns whether no locked key is reserved for a waiter.
     #[inline]
     pub fn is_idle(&self) -> bool {
         self.rounds_of.is_empty() && self.unclaimed.is_empty()
     }
 
-    /// The same, and none goes on without its lock.
+    /// Returns whether no key is reserved and no round is ready to continue without its lock.
     pub fn are_still(&self) -> bool {
         self.is_idle() && self.ready.is_empty()
     }
@@ -103,7 +106,7 @@ fn claims(name: Name) -> Claims {
 }
 
 impl Shard {
-    /// A key has changed: if that makes it ready for somebody, it is kept for them.
+    /// Reserves a changed key for its waiters, if the change made it ready.
     pub(in crate::shard) fn key_changed(&mut self, db: usize, hash: KeyHash) {
         let name = Name::new(db, hash);
         if !self.is_ready(name) {
@@ -114,29 +117,29 @@ impl Shard {
         }
         match self.transactions.locks.try_acquire(&claims(name)) {
             Some(ticket) => self.begin_round(name, ticket),
-            // Whoever has changed it holds it, and hands it on.
+            // The writer still holds the lock, and passes it on.
             None if self.transactions.locks.is_exclusive(lock_key(name.key_hash())) => {
                 self.transactions.ready_keys.unclaimed.add(name)
             }
-            // Its time has passed while others read it, who hand nothing on.
+            // The key expired under shared locks, which are not passed on.
             None => self.queue_round(name),
         }
         self.set_lock_gate();
     }
 
-    /// Waits for the lock of a key, to see then whether it is ready.
+    /// Queues for a key's lock, to check then whether the key is ready.
     fn queue_round(&mut self, name: Name) {
         self.acquire(&claims(name), Waiter::Round(name));
     }
 
-    /// The keys of a database may all be others now.
+    /// Rechecks every awaited key of a database whose contents were replaced.
     pub(in crate::shard) fn database_changed(&mut self, db: usize) {
         for name in self.transactions.waiters.in_database(db) {
             self.key_changed(name.db, name.key_hash());
         }
     }
 
-    /// What the key of somebody who waits holds.
+    /// Returns the type of an awaited key's value.
     fn kind_of(&self, name: Name) -> Option<Kind> {
         self.data
             .keyspace
@@ -157,8 +160,8 @@ impl Shard {
         }
     }
 
-    /// Before a lock is released: keys that it covers and that are ready go to their waiters first. Whether there are any, so that the lock has
-    /// to stay.
+    /// Starts rounds for the ready keys that a lock covers, before it is released. Returns whether there are any, in
+    /// which case the lock must be kept.
     pub(super) fn claim_ready(&mut self, ticket: Ticket) -> bool {
         for name in self.transactions.ready_keys.unclaimed.take() {
             if !self.transactions.locks.covers(ticket, lock_key(name.key_hash())) {
@@ -170,7 +173,7 @@ impl Shard {
         self.transactions.ready_keys.rounds_of.contains_key(&ticket)
     }
 
-    /// Begins a round if the key is ready and its lock is held: now, or when a pause is over.
+    /// Begins a round for a locked key if it is ready. During a pause, parks the key instead.
     fn offer_round(&mut self, name: Name, ticket: Ticket) {
         if !self.is_ready(name) {
             return;
@@ -182,14 +185,14 @@ impl Shard {
         }
     }
 
-    /// The pause is over: what became ready meanwhile is served in turn with everybody else.
+    /// Queues the keys that became ready during a pause for their locks.
     pub(in crate::shard) fn unpark(&mut self) {
         for name in self.transactions.ready_keys.parked.take() {
             self.queue_round(name);
         }
     }
 
-    /// The lock of a key is there that may be ready.
+    /// Begins a round for a key whose lock was granted, or releases the lock if there is nothing to serve.
     pub(super) fn start_round(&mut self, name: Name, ticket: Ticket) {
         self.offer_round(name, ticket);
         if !self.transactions.ready_keys.rounds_of.contains_key(&ticket) {
@@ -197,7 +200,7 @@ impl Shard {
         }
     }
 
-    /// Goes on with a round: the next waiter is served here, or offered the key, or the round is over.
+    /// Continues a round: serves the next waiter locally, offers it the key, or ends the round.
     pub(super) fn go_on_with_round(&mut self, io: &mut ShardIo, name: Name) {
         if self.is_paused() {
             self.transactions.ready_keys.parked.add(name);
@@ -236,21 +239,21 @@ impl Shard {
         }
     }
 
-    /// On the waiter's core: it is offered a key.
+    /// On the waiter's shard: handles the offer of a key.
     pub(in crate::shard) fn on_ready_key(&mut self, io: &mut ShardIo, offer: Box<ReadyKey>) {
         let (turn, name) = (offer.turn, offer.name);
         self.take_turn(io, Serving { turn, name, offer: Some(offer) });
     }
 
-    /// The waiter's command runs, once the other key that it may need is at hand too.
+    /// Runs the waiter's command, after borrowing its second key if it needs one.
     fn take_turn(&mut self, io: &mut ShardIo, serving: Serving) {
-        let Some((beside, key)) = self.wanted_beside(serving.turn) else { return self.serve_turn(io, serving, None) };
+        let Some((second, key)) = self.wanted_beside(serving.turn) else { return self.serve_turn(io, serving, None) };
         let socket = serving.turn.waiter.socket;
-        let checkout = Box::new(CheckOut::of_one(socket, beside.db, beside.key_hash(), &key));
-        self.notify(io, self.slots.core_of(beside.slot), Notice::SecondKeyWanted(serving, checkout));
+        let checkout = Box::new(CheckOut::of_one(socket, second.db, second.key_hash(), &key));
+        self.notify(io, self.slots.core_of(second.slot), Notice::SecondKeyWanted(serving, checkout));
     }
 
-    /// On the owner of the other key: locks it and hands it out, or refuses.
+    /// On the owner of the second key: locks and lends it, or refuses.
     pub(in crate::shard) fn hand_out_second_key(
         &mut self,
         io: &mut ShardIo,
@@ -267,7 +270,7 @@ impl Shard {
         self.notify(io, to, Notice::SecondKey(serving, checkout));
     }
 
-    /// The owner of the other key has answered.
+    /// Handles the answer from the owner of the second key.
     pub(in crate::shard) fn on_second_key(
         &mut self,
         io: &mut ShardIo,
@@ -280,15 +283,15 @@ impl Shard {
         }
         match self.plan_of_waiter(serving.turn) {
             Some(plan) => self.postpone(io, serving, plan),
-            // It waits no more.
+            // The client is not blocked any more.
             None => self.give_back(io, serving),
         }
     }
 
-    /// Runs the waiter's command, if it still waits, over what visits; then everything goes home.
-    fn serve_turn(&mut self, io: &mut ShardIo, mut serving: Serving, mut beside: Option<(usize, Box<CheckOut>)>) {
+    /// Runs the waiter's command on the borrowed keys, if it is still blocked, and then returns them.
+    fn serve_turn(&mut self, io: &mut ShardIo, mut serving: Serving, mut second: Option<(usize, Box<CheckOut>)>) {
         let here = self.id;
-        let away = beside.as_mut().filter(|(owner, _)| *owner != here).map(|(_, checkout)| &mut **checkout);
+        let away = second.as_mut().filter(|(owner, _)| *owner != here).map(|(_, checkout)| &mut **checkout);
         let readers = serving.offer.as_mut().map(|offer| std::mem::take(&mut offer.readers)).unwrap_or_default();
         let offered = serving.offer.as_mut().map(|offer| &mut *offer.checkout);
         let mut visitors: Vec<&mut CheckOut> = offered.into_iter().chain(away).collect();
@@ -308,7 +311,7 @@ impl Shard {
             visitors.iter_mut().for_each(|checkout| checkout.take_changes(&changes));
             self.data.absorb_borrowed_stats();
         }
-        match beside {
+        match second {
             Some((owner, checkout)) if owner == here => self.on_check_in(io, checkout),
             Some((owner, checkout)) => io.post(owner, Message::CheckIn(checkout)),
             None => {}
@@ -316,7 +319,7 @@ impl Shard {
         self.give_back(io, serving);
     }
 
-    /// The key goes back to its owner, and the round goes on.
+    /// Returns the key to its owner, where the round continues.
     fn give_back(&mut self, io: &mut ShardIo, serving: Serving) {
         match serving.offer {
             Some(offer) => io.post(self.slots.core_of(serving.name.slot), Message::ReadyKeyBack(offer)),
@@ -324,7 +327,8 @@ impl Shard {
         }
     }
 
-    /// A transaction over all keys of its command serves the waiter. Until then the round has nobody else's turn, and no lock.
+    /// Serves the waiter through a transaction over all its command's keys. Until then the round holds no lock and
+    /// serves no other waiter.
     fn postpone(&mut self, io: &mut ShardIo, serving: Serving, plan: Plan) {
         let Serving { turn, name, offer } = serving;
         match offer {
@@ -337,13 +341,13 @@ impl Shard {
         self.begin(io, plan, Work::Serve { turn, name });
     }
 
-    /// On the owner: a postponed turn is over, and its transaction still holds the key's lock.
+    /// On the owner: resumes a round after a postponed turn, whose transaction still holds the key's lock.
     pub(super) fn resume_round(&mut self, name: Name) {
         self.transactions.waiters.break_off(name);
         self.key_changed(name.db, name.key_hash());
     }
 
-    /// On the owner: the key is back. If its waiter took the value, that one has left the queues before.
+    /// On the owner: takes a key back. A waiter that was served has already left the queues.
     pub(in crate::shard) fn on_ready_key_back(&mut self, io: &mut ShardIo, mut offer: ReadyKey) {
         offer.checkout.put_back(&mut self.data.keyspace);
         self.process_returned_changes(io, &offer.checkout);

@@ -1,4 +1,4 @@
-//! WATCH and UNWATCH; and SWAPDB, which concerns all watched keys of two databases.
+//! WATCH and UNWATCH, and SWAPDB, which affects all watched keys of two databases.
 
 use std::rc::Rc;
 
@@ -15,7 +15,7 @@ use crate::transaction::watch::{WatchList, Watched};
 use crate::types::numbers::parse_i64;
 
 impl Shard {
-    // On the client's core
+    // On the client's shard
 
     pub(super) fn watch(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let mut new = WatchList::default();
@@ -43,14 +43,14 @@ impl Shard {
         self.start_call(client, id, args, move |call| watch_everywhere(call, new));
     }
 
-    /// Forgets what a client watches, and what its running block depended on.
+    /// Drops a client's watches, including those that its running block depended on.
     pub(in crate::shard) fn unwatch(&mut self, io: &mut ShardIo, client: &mut Client) {
         let mut watched = client.block.watched.take();
         watched.append(&mut client.block.unwatch_after);
         self.forget_watched(io, watched);
     }
 
-    /// Tells the owners of watched keys that one client less watches them.
+    /// Notifies the owners of these keys that one client has stopped watching them.
     pub(in crate::shard) fn forget_watched(&mut self, io: &mut ShardIo, watched: Vec<Watched>) {
         if watched.is_empty() {
             return;
@@ -64,12 +64,12 @@ impl Shard {
         }
     }
 
-    // On the owner's core
+    // On the owner's shard
 
-    /// Begins to watch keys of this core: fills in their versions.
+    /// Starts watching keys of this shard, and fills in their versions.
     fn watch_here(&mut self, io: &mut ShardIo, keys: &mut [Watched]) {
         for watched in keys.iter_mut() {
-            // What has expired is gone before it is watched, or its going would count as a change.
+            // Remove an expired key before watching it, or its removal would count as a change.
             let due = self.data.keyspace.remove_due_key(watched.db, watched.hash, &watched.key, self.now_ms);
             watched.expired = due && self.data.keyspace.has_hash(watched.db, watched.hash);
         }
@@ -89,7 +89,7 @@ impl Shard {
         }
     }
 
-    /// Whether a key of this core is as it was when it began to be watched. One that has expired meanwhile is not.
+    /// Returns whether a local key is unchanged since it was watched. Expiry in the meantime counts as a change.
     pub(super) fn is_unchanged(&mut self, io: &mut ShardIo, watched: &Watched) -> bool {
         let gone = self.data.keyspace.remove_due_key(watched.db, watched.hash, &watched.key, self.now_ms);
         if !self.data.keyspace.changes.is_empty() {
@@ -98,7 +98,8 @@ impl Shard {
         (!gone || watched.expired) && self.transactions.watches.is_unchanged(watched)
     }
 
-    /// All keys of a database go, or others come in their place: those count as changed that are there before or after.
+    /// Marks the watched keys of a database that is being flushed or swapped as modified, if they exist before or
+    /// after.
     pub(in crate::shard) fn database_changes(&mut self, db: usize, other: Option<usize>) {
         for hash in self.transactions.watches.in_database(db) {
             let there = |db: usize| self.data.keyspace.has_hash(db, hash);
@@ -109,7 +110,8 @@ impl Shard {
     }
 
     fn swap_databases(&mut self, io: &mut ShardIo, a: usize, b: usize) {
-        // What has expired and is watched, in either place, goes before: later it would count as a change, as it does in a block, where nothing goes.
+        // First remove watched keys that have expired in either database. Later they would count as changed, as they do
+        // in a block, where nothing is removed.
         for hash in [a, b].into_iter().flat_map(|db| self.transactions.watches.in_database(db)) {
             self.data.keyspace.remove_due_hash(a, hash, self.now_ms);
             self.data.keyspace.remove_due_hash(b, hash, self.now_ms);
@@ -138,7 +140,7 @@ fn by_shard(watched: Vec<Watched>, slots: &SlotMap) -> Vec<Vec<Watched>> {
     parts
 }
 
-/// WATCH in a slot that moves to another node key by key: the keys have to be here.
+/// Runs WATCH in a slot that is migrating to another node key by key. The keys must still be here.
 async fn watch_in_open_slot(call: Rc<Call>, id: CommandId, new: Vec<Watched>) -> Result<Out, Error> {
     let (args, check, mut claims) = (call.args(), call.slot_check(id), Claims::new());
     call.here(|shard, _| {
@@ -148,7 +150,7 @@ async fn watch_in_open_slot(call: Rc<Call>, id: CommandId, new: Vec<Watched>) ->
     watch_everywhere(call, new).await
 }
 
-/// WATCH of keys on several cores, or of locked ones: each owner answers when no change of them is under way.
+/// Runs WATCH for remote or locked keys. Each owner answers once no change to them is in flight.
 async fn watch_everywhere(call: Rc<Call>, new: Vec<Watched>) -> Result<Out, Error> {
     let mut all = Vec::new();
     for (shard, mut part) in by_shard(new, &call.slots()).into_iter().enumerate() {
