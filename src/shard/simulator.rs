@@ -1,7 +1,8 @@
-//! The shards of one node on one thread, as production runs them: a test decides which core has its turn and which messages arrive in it
-//! (see [`world`]).
+//! Deterministic simulator: runs a node's production shard code on one thread. The test decides which shard ticks and
+//! which messages arrive (see [`world`]).
 //!
-//! `BASALT_SIM_HISTORIES` (2000) says how many random histories there are, of which each test runs its share; `BASALT_TEST_SEED` repeats one.
+//! `BASALT_SIM_HISTORIES` (default 2000) sets the total number of random histories, of which each test runs a share.
+//! `BASALT_TEST_SEED` replays one.
 
 mod fairness;
 mod history;
@@ -14,10 +15,10 @@ mod slot_moves;
 mod transactions;
 mod world;
 
-/// Which clients die.
+/// Which clients disconnect during a history.
 #[derive(Clone, Copy, Debug)]
 enum Deaths {
-    /// As the seed will have it.
+    /// Chosen by the seed.
     Random,
     None,
     /// This client at this step.
@@ -27,7 +28,7 @@ enum Deaths {
     },
 }
 
-/// Tells the seed when a history fails.
+/// Prints the seed when a history fails.
 struct Seed(u64, Deaths);
 
 impl Drop for Seed {
@@ -43,7 +44,7 @@ pub(crate) fn number_from(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number")))
 }
 
-/// The seeds to run: as many as are asked for, or the one that is to be repeated.
+/// Returns the seeds to run: `histories` of them, or the single one to replay.
 pub(crate) fn seeds(histories: u64) -> std::ops::Range<u64> {
     match number_from("BASALT_TEST_SEED") {
         Some(seed) => seed..seed + 1,

@@ -1,4 +1,4 @@
-//! Heavy clients beside light ones, by a clock on which every command takes the same time.
+//! Tests of fairness between heavy and light clients, on a clock where every command takes the same time.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use super::world::{Peer, World};
 use crate::base::clock;
 use crate::runtime::Event;
 use crate::shard::limits::{HEAVY_BATCHES_WAITING, LONG_SLICE_NS, OUTPUT_A_TURN_BYTES, SLICE_NS};
-use crate::types::dice::Dice;
+use crate::types::rng::Dice;
 
 const COMMANDS_A_SLICE: u64 = 10;
 
-/// A client of core 0.
+/// Connects a client to shard 0 and makes it heavy.
 fn heavy_client(world: &mut World) -> Peer {
     clock::simulated::set_step(SLICE_NS / COMMANDS_A_SLICE);
     let client = world.connect(0);
@@ -39,7 +39,7 @@ fn a_light_client_overtakes_heavy_ones_and_does_not_starve_them() {
     for owner in 0..2 {
         let (mut world, key) = (World::new(2), key(owner, "counter"));
         let (heavy, light) = ([(); 3].map(|()| heavy_client(&mut world)), world.connect(0));
-        // Slices are short only on cores that have seen a light client.
+        // Slices are short only on shards that have seen a light client.
         world.send(light, &format!("INCRBY {key} 0"));
         world.settle();
         let mut seen = numbers(&world.replies(light));
@@ -96,18 +96,18 @@ fn heavy_clients_take_turns() {
 
 #[test]
 fn commands_stay_in_order_while_a_client_becomes_heavy_and_light() {
-    let (mut world, mut dice) = (World::new(2), Dice::new(1));
+    let (mut world, mut rng) = (World::new(2), Dice::new(1));
     let (client, command) = (world.connect(0), format!("INCR {}\n", key(1, "counter")));
     let mut sent = 0;
     for _ in 0..5000 {
-        match dice.below(20) {
-            0 => clock::simulated::set_step([0, 0, 20_000, 1_000_000][dice.below(4)]),
+        match rng.below(20) {
+            0 => clock::simulated::set_step([0, 0, 20_000, 1_000_000][rng.below(4)]),
             1..5 => {
-                let count = 1 + dice.below(10);
+                let count = 1 + rng.below(10);
                 world.send(client, &command.repeat(count));
                 sent += count as u64;
             }
-            _ => drop(world.tick(dice.below(2), || dice.below(4))),
+            _ => drop(world.tick(rng.below(2), || rng.below(4))),
         }
     }
     world.settle();
@@ -163,7 +163,7 @@ fn the_query_buffer_limit_spares_commands_that_wait_for_a_slice() {
 
 #[test]
 fn too_many_heavy_batches_do_not_wait_for_slices() {
-    // With three large replies the first batch is split, and the rest of it paces the queue.
+    // With three large replies the first batch is split, and its remainder paces the queue.
     for large_replies in [0, 3] {
         let (mut world, large) = (World::new(2), key(1, "large"));
         let client = heavy_client(&mut world);

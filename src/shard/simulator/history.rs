@@ -1,18 +1,19 @@
-//! What clients have sent and were answered, and whether one core could have answered the same: strict serialisability.
+//! Checks a history of client operations for strict serialisability: could a single shard have given the same replies?
 //!
-//! In which order writes took effect is known: it is the log's, which replicas are promised to be as good as any. So what is left to find is between
-//! which of them each reader stood.
+//! The order of the writes is known, because the log order that replicas follow must be a valid one. It remains to find
+//! the place of each read between them.
 
 use super::world::{Peer, World};
 
-/// What a client has sent at once.
+/// The commands that a client sent in one go, with their timing and reply.
 #[derive(Debug)]
 pub struct Operation {
     pub commands: String,
-    /// Where a single command on one key came from, and the key. Those that have this in common are served as they arrive.
+    /// For a single command on one key: its client's shard and the key. Operations that share both are served in
+    /// arrival order.
     way: Option<(usize, String)>,
     pub invoked: usize,
-    /// `None`: it is under way, or its client is gone.
+    /// When it returned. `None` if it is in flight or its client has disconnected.
     pub returned: Option<usize>,
     pub reply: Option<String>,
 }
@@ -25,12 +26,12 @@ impl Operation {
         Operation { commands, way, invoked, returned: None, reply: None }
     }
 
-    /// Whether it has to take effect before one that began later.
+    /// Returns whether it must take effect before an operation that began later.
     fn precedes(&self, later: &Operation) -> bool {
         self.returned.is_some_and(|returned| returned < later.invoked) || self.way.is_some() && self.way == later.way
     }
 
-    /// What it has sent and was answered, if it has only read. A block that did not run, as a watched key had changed, was as good as discarded.
+    /// Returns its commands and reply if it only read. A block aborted by WATCH counts as discarded.
     fn as_read(&self) -> Option<(String, String)> {
         let reply = self.reply.clone()?;
         if let Some(before) = reply.strip_suffix("*-1 ") {
@@ -41,8 +42,9 @@ impl Operation {
     }
 }
 
-/// Whether one core that runs these operations one after another answers the same, with each between its call and its return. They are in the order in
-/// which they began; `written` are those that wrote, in the order of the log. `Err` tells what does not fit.
+/// Checks that a single shard running these operations serially gives the same replies, each between its call and its
+/// return. `operations` are in call order, and `written` lists the writers in log order. The error describes the
+/// mismatch.
 pub fn check(operations: &[Operation], written: &[usize]) -> Result<(), String> {
     let world = World::new(1);
     let counts = |number: &usize| operations[*number].reply.is_some() || written.contains(number);
@@ -56,7 +58,7 @@ pub fn check(operations: &[Operation], written: &[usize]) -> Result<(), String> 
     if core.left.is_empty() { Ok(()) } else { Err(format!("operations {:?} fit nowhere", core.left)) }
 }
 
-/// One core, and what it has not run yet.
+/// The single reference shard, and the operations that it has not run yet.
 struct OneCore<'a> {
     world: World,
     client: Peer,
@@ -65,7 +67,8 @@ struct OneCore<'a> {
 }
 
 impl OneCore<'_> {
-    /// Runs those readers whose answers are right now. As early as they can: that leaves most room to those behind them.
+    /// Runs the readers whose replies match the current state. Running them as early as possible leaves the most
+    /// freedom for later ones.
     fn serve_readers(&mut self) {
         for number in self.left.clone() {
             if self.first_before(number).is_none()
@@ -102,7 +105,7 @@ impl OneCore<'_> {
         self.world.send(self.client, commands);
         self.world.answer(self.client).unwrap_or_else(|| {
             self.world.settle();
-            self.world.answer(self.client).expect("nothing is in the way")
+            self.world.answer(self.client).expect("a single client is never blocked")
         })
     }
 }
@@ -111,7 +114,7 @@ impl OneCore<'_> {
 mod tests {
     use super::*;
 
-    /// Operations that begin at different times are of different cores.
+    /// Creates an operation. Operations that begin at different times come from different shards.
     fn operation(times: (usize, usize), commands: &str, reply: &str) -> Operation {
         let (returned, reply) = (Some(times.1), Some(reply.to_owned()));
         Operation { returned, reply, ..Operation::new(times.0, commands.to_owned(), times.0) }

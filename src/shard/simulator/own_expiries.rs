@@ -1,4 +1,4 @@
-//! A writable replica and the keys with an expiry that its clients have written.
+//! Tests of expiry for keys that clients write on a writable replica.
 
 use super::shards::key;
 use super::world::World;
@@ -49,7 +49,7 @@ fn what_clients_of_a_replica_write_expires_in_whatever_database_it_is() {
 fn what_clients_of_a_replica_write_expires_by_itself() {
     let mut world = writable_replica();
     let (here, there) = (|name: &str| key(0, name), |name: &str| key(1, name));
-    // Of these the primary alone decides.
+    // Only the primary may expire these keys.
     let of_primary = [here("p"), there("p"), there("late")];
     let stream: String = of_primary.iter().map(|key| format!("SET {key} v PX 5\r\n")).collect();
     world.with(0, |shard, io| shard.apply(io, stream.as_bytes()));
@@ -60,7 +60,7 @@ fn what_clients_of_a_replica_write_expires_by_itself() {
     world.send(client, &format!("MULTI\nSET {} v PX 5\nSET {} v PX 5\nEXEC", here("c"), there("c")));
     world.send(client, &format!("SET {} v PX 5\nPERSIST {}", here("stays"), here("stays")));
     world.settle();
-    // The primary has the last word.
+    // The primary's later write takes precedence.
     world.with(0, |shard, io| shard.apply(io, format!("SET {} v PX 6\r\n", there("late")).as_bytes()));
     world.settle();
     assert_eq!(world.data().len(), 9);
@@ -72,11 +72,11 @@ fn what_clients_of_a_replica_write_expires_by_itself() {
     let mut expected = [&of_primary[..], &[here("stays")]].concat();
     expected.sort();
     assert_eq!(left, expected);
-    assert_eq!(world.logged(), "", "its own replicas hear nothing of it");
+    assert_eq!(world.logged(), "", "the removals are not propagated");
     assert_eq!(tracked(&world), 0);
     world.send(client, &format!("SET {} v PX 5\nEXPIRE {} 1", here("a"), here("a")));
     world.settle();
     assert_eq!(tracked(&world), 1);
     on_all(&world, |shard, io| shard.become_primary(io, false));
-    assert_eq!(tracked(&world), 0, "a primary removes all that expire");
+    assert_eq!(tracked(&world), 0, "a primary tracks no own expiries");
 }

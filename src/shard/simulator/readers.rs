@@ -1,4 +1,4 @@
-//! Blocked readers of one stream, on several cores.
+//! Tests of blocked readers of one stream on several shards.
 
 use super::shards::key;
 use super::world::{Peer, World};
@@ -18,13 +18,13 @@ fn all_readers_of_a_core_are_served_in_one_visit() {
     world.settle();
     world.send(world.connect(0), &format!("XADD {stream} 1-1 f v"));
     let is_locked = |world: &World| world.with(0, |shard, _| !shard.transactions.locks().is_idle());
-    let mut journeys = 0;
+    let mut round_trips = 0;
     while is_locked(&world) {
         world.tick(1, || usize::MAX);
         world.tick(0, || usize::MAX);
-        journeys += 1;
+        round_trips += 1;
     }
-    assert!(journeys <= 2, "the key was locked for {journeys} journeys");
+    assert!(round_trips <= 2, "the key was locked for {round_trips} round trips");
     assert!(readers.iter().all(|reader| world.replies(*reader).contains("$3 1-1 ")));
     assert!(world.replies(consumers[0]).contains("$3 1-1 ") && world.replies(consumers[1]).is_empty());
     world.assert_at_rest(&peers);

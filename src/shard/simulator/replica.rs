@@ -1,4 +1,4 @@
-//! A replica whose primary sends without a pause.
+//! Tests of a replica whose primary streams continuously.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +15,7 @@ fn replica() -> World {
     world
 }
 
-/// There is always more of a stream that does not rest.
+/// A busy stream always has more input, so a read must not check twice.
 #[test]
 fn a_read_waits_for_the_stream_once() {
     let mut world = replica();
@@ -30,7 +30,7 @@ fn a_read_waits_for_the_stream_once() {
     world.assert_at_rest(&[reader]);
 }
 
-/// An answer speaks for what had come when it was asked for.
+/// An answer covers only the input that had arrived when it was requested.
 #[test]
 fn a_read_does_not_go_on_with_one_that_came_before_it() {
     let mut world = replica();
@@ -48,7 +48,7 @@ fn a_read_does_not_go_on_with_one_that_came_before_it() {
     world.assert_at_rest(&[first, second]);
 }
 
-/// What the commands of the stream are answered waits for nobody.
+/// Replies to commands from the stream are discarded, so they cause no backpressure.
 #[test]
 fn the_stream_goes_on_behind_a_large_answer() {
     let mut world = replica();

@@ -1,8 +1,8 @@
-//! Scripts that are suspended while something else happens.
+//! Tests of scripts that are suspended while other commands run.
 
 use super::world::World;
 
-/// Each of its keys is fetched from the other core.
+/// Each of the script's keys is fetched from the other shard.
 #[test]
 fn a_pause_is_answered_behind_a_script_that_has_written() {
     let mut world = World::new(2);

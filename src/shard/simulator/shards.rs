@@ -1,8 +1,8 @@
-//! What the shards of a node do with each other, as production runs them (see [`world`](super::world)): named cases, and random histories with
-//! changes of role, eviction, expiry, pauses, blocked clients, SWAPDB, slots that change their core, and clients that go at any step.
+//! Tests of interactions between shards (see [`world`](super::world)): named cases, and random histories with role
+//! changes, eviction, expiry, pauses, blocked clients, SWAPDB, slot moves, and disconnects at any step.
 //!
-//! Checked in every history: it comes to rest, nobody waits for what is there, no lock is left, what one connection has sent took effect in that order,
-//! and a replica that executes the log has the same keys.
+//! Every history checks that the node becomes idle, that no client waits for available data, that no lock remains, that
+//! each connection's commands took effect in order, and that a replica replaying the log has the same keys.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -18,13 +18,14 @@ use crate::shard::limits::COALESCE_MS;
 use crate::shard::limits::{OUTPUT_PAUSE_BYTES, REPLIES_WAITING};
 use crate::slots::SlotMap;
 
-/// A key of that core of two.
+/// Returns a key owned by the given shard of a two-shard node.
 pub(super) fn key(core: usize, name: &str) -> String {
     let keys = (0..).map(|n| format!("{name}{n}"));
     keys.into_iter().find(|key| SlotMap::even(2).core_of_key(key.as_bytes()) == core).expect("there are enough")
 }
 
-/// A world of two cores with a key of each, and a client of the first that holds both keys in a block which waits for a task.
+/// A world of two shards with one key on each. A client of the first shard holds both keys in a block that waits for a
+/// task.
 pub(super) struct Held {
     pub world: World,
     pub keys: [String; 2],
@@ -37,7 +38,7 @@ impl Held {
         let keys = [key(0, "k"), key(1, "k")];
         let holder = world.connect(0);
         world.send(holder, &format!("MULTI\n{}\nCONFIG GET maxmemory\nEXEC", commands(&keys)));
-        // Asked for, handed out, run up to the task.
+        // The keys are requested, then lent, then the block runs up to the task.
         world.tick(0, || usize::MAX);
         world.tick(1, || usize::MAX);
         world.tick(0, || usize::MAX);
@@ -56,7 +57,7 @@ fn what_waited_behind_a_change_of_role_does_not_write() {
     world.begin_demotion();
     world.run_tasks(0);
     world.tick(1, || usize::MAX);
-    // All of these are sent to a primary.
+    // All of these are sent while the node is still a primary.
     let writers: Vec<Peer> = (0..7).map(|n| world.connect(n % 2)).collect();
     world.send(writers[0], &format!("SET {here} late"));
     world.send(writers[1], &format!("SET {here} late"));
@@ -98,7 +99,7 @@ fn what_waited_when_a_pause_began_waits_for_its_end() {
     assert_eq!(replies(&world), ["", "", "", "+OK +QUEUED +QUEUED ", "+OK "]);
     let data = world.data();
     assert_eq!(data, world.data_of_replica(), "{}", world.logged());
-    // They hold no locks: who reads gets through.
+    // The paused writers hold no locks, so a reader gets through.
     let reader = world.connect(1);
     world.send(reader, &format!("MGET {here} {there}"));
     world.settle();
@@ -120,7 +121,7 @@ fn a_blocks_keys_are_neither_evicted_nor_expired_before_its_end() {
         for core in 0..2 {
             let other = world.connect(core);
             world.press(core, evicts);
-            // A command makes room, and so does one that is only queued.
+            // Any command triggers eviction, even one that is only queued.
             world.send(other, &format!("SET {} 1\nMULTI\nSET none 1\nDISCARD", key(core, "aside")));
             world.press(core, false);
             world.expire(core);
@@ -137,7 +138,7 @@ fn a_blocks_keys_are_neither_evicted_nor_expired_before_its_end() {
     }
 }
 
-/// A block that has everything locked fetches keys for one command at a time, and so meets what it has written itself.
+/// A block that has locked everything fetches keys for one command at a time, and so sees its own writes expire.
 #[test]
 fn what_a_block_has_written_expires_within_the_block() {
     let mut world = World::new(2);
@@ -157,7 +158,7 @@ fn what_a_block_has_written_expires_within_the_block() {
     assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
 }
 
-/// SCAN and SWAPDB remove keys whose time has passed, but none that a block has written and the log does not have yet.
+/// SCAN and SWAPDB remove expired keys, but not those written by a block that is not logged yet.
 #[test]
 fn what_a_block_has_written_is_not_removed_before_the_block_is_logged() {
     for task in ["SCAN 0 COUNT 1000", "SWAPDB 0 1\nSWAPDB 0 1"] {
@@ -180,7 +181,7 @@ fn what_a_block_has_written_is_not_removed_before_the_block_is_logged() {
     }
 }
 
-/// One client reads a key that another waits for to be gone, and its time passes meanwhile.
+/// A key expires while one client reads it and another is blocked on it.
 #[test]
 fn who_waits_for_a_key_is_told_when_it_expires_beside_readers() {
     let mut world = World::new(2);
@@ -194,7 +195,7 @@ fn who_waits_for_a_key_is_told_when_it_expires_beside_readers() {
         world.tick(0, || usize::MAX);
     });
     world.now_ms += 10;
-    // Another reader meets it.
+    // Another reader finds it expired.
     world.send(world.connect(0), &format!("EXISTS {here}"));
     world.settle();
     world.expire(0);
@@ -227,7 +228,7 @@ fn who_waits_for_a_key_is_served_behind_the_second_of_two_pauses() {
     let hold = |world: &World, hold| {
         (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(Hold::Failover, hold)))
     };
-    // It becomes ready in the first pause, as somebody puts it back who began before.
+    // The key becomes ready during the first pause, when a block that began earlier returns it.
     world.send(reader, &format!("MULTI\nRPUSH {here} v\nRPUSH {there} v\nCONFIG GET maxmemory\nEXEC"));
     (0..2).for_each(|_| {
         world.tick(1, || usize::MAX);
@@ -236,7 +237,7 @@ fn who_waits_for_a_key_is_served_behind_the_second_of_two_pauses() {
     hold(&world, true);
     world.settle();
     assert_eq!(world.replies(waiter), "");
-    // Its lock comes only when the second has begun.
+    // Its lock is granted only after the second pause has begun.
     world.send(reader, &format!("MULTI\nEXISTS {here}\nEXISTS {there}\nCONFIG GET maxmemory\nEXEC"));
     (0..2).for_each(|_| {
         world.tick(1, || usize::MAX);
@@ -253,7 +254,7 @@ fn who_waits_for_a_key_is_served_behind_the_second_of_two_pauses() {
     world.assert_at_rest(&[waiter, reader]);
 }
 
-/// One command waits for a lock when the pause begins; the next comes in the pause, or right behind it.
+/// One command waits for a lock when the pause begins. The next arrives during the pause or just after it.
 #[test]
 fn a_pause_keeps_the_commands_of_a_connection_in_order() {
     let Held { mut world, keys: [here, there], .. } = Held::by(write_both);
@@ -266,7 +267,7 @@ fn a_pause_keeps_the_commands_of_a_connection_in_order() {
         world.tick(1, || usize::MAX);
     };
     send_far(&mut world, 1);
-    // That core is paused before the client's own, which sends one more command there.
+    // That shard is paused before the client's own, which sends it one more command.
     hold(&world, 1, true);
     send_far(&mut world, 2);
     hold(&world, 0, true);
@@ -282,7 +283,7 @@ fn a_pause_keeps_the_commands_of_a_connection_in_order() {
     world.assert_at_rest(&[near, far]);
 }
 
-/// One command waits for the end of a pause, and the next one for the client, which does not read any more.
+/// One command waits for a pause to end, and the next waits because the client has stopped reading.
 #[test]
 fn a_pause_keeps_the_commands_of_a_client_that_does_not_read_in_order() {
     let mut world = World::new(2);
@@ -307,7 +308,7 @@ fn a_pause_keeps_the_commands_of_a_client_that_does_not_read_in_order() {
     world.assert_at_rest(&[client]);
 }
 
-/// One answer of another core is late, and all that is asked for behind it waits here with its own.
+/// One reply from another shard is late, so the replies to all later commands queue up here.
 #[test]
 fn a_client_has_a_bounded_number_of_answers_under_way() {
     let mut world = World::new(2);
@@ -325,7 +326,7 @@ fn a_client_has_a_bounded_number_of_answers_under_way() {
     world.assert_at_rest(&[client]);
 }
 
-/// A batch has filled the memory of a core, and its rest waits for eviction, which rests in a pause.
+/// A batch has filled a shard's memory. Its remainder waits for eviction, which is suspended during a pause.
 #[test]
 fn who_reads_does_not_wait_for_eviction_in_a_pause() {
     let mut world = World::new(2);
@@ -375,7 +376,7 @@ fn a_key_is_kept_for_nobody_who_has_gone() {
     world.assert_at_rest(&[writer]);
 }
 
-/// With everything locked, nobody is to wait for a journey of each command.
+/// While everything is locked, other clients should not have to wait for one round trip per command.
 #[test]
 fn a_block_that_locks_everything_fetches_the_keys_of_many_commands_at_once() {
     let mut world = World::new(2);
@@ -391,7 +392,7 @@ fn a_block_that_locks_everything_fetches_the_keys_of_many_commands_at_once() {
     world.assert_at_rest(&[client]);
 }
 
-/// Thousands of them in the queues of all cores would hold up everybody else.
+/// Thousands of whole-node requests in every shard's lock queue would stall all other clients.
 #[test]
 fn what_locks_everything_goes_on_one_after_another_behind_a_pause() {
     let Held { mut world, keys: [here, _], .. } = Held::by(write_both);
@@ -402,7 +403,7 @@ fn what_locks_everything_goes_on_one_after_another_behind_a_pause() {
     };
     hold(&world, true);
     world.settle();
-    // Who goes while it waits is not waited for.
+    // A client that disconnects while waiting is skipped.
     world.hang_up(writers[7]);
     hold(&world, false);
     for core in [0, 1].repeat(200) {
@@ -416,7 +417,7 @@ fn what_locks_everything_goes_on_one_after_another_behind_a_pause() {
     world.assert_at_rest(&writers);
 }
 
-/// However many wait for a stream, an entry costs a journey only to those who get it.
+/// However many clients block on a stream, an entry costs a round trip only for those that receive it.
 #[test]
 fn a_stream_is_offered_to_those_it_has_news_for() {
     let mut world = World::new(2);
@@ -430,13 +431,13 @@ fn a_stream_is_offered_to_those_it_has_news_for() {
     }
     world.settle();
     world.send(writer, &format!("XADD {stream} 5-0 f v"));
-    // There, and back.
+    // One round trip.
     for core in [0, 1, 0] {
         world.tick(core, || usize::MAX);
     }
     assert!(
         world.with(0, |shard, _| shard.transactions.locks().is_idle()),
-        "the stream was offered to somebody else as well"
+        "the stream was also offered to another client"
     );
     assert!(world.replies(consumers[0]).contains("$3 5-0"));
     world.send(writer, &format!("XADD {stream} 6-0 f v"));
@@ -450,7 +451,7 @@ fn a_stream_is_offered_to_those_it_has_news_for() {
     world.assert_at_rest(&[writer, later]);
 }
 
-/// It is logged when its time has passed, but before anybody has removed it.
+/// SORT is logged when a key has expired but has not been removed yet.
 #[test]
 fn what_sort_stores_is_the_same_where_expired_keys_are_still_there() {
     let mut world = World::new(2);
@@ -474,7 +475,7 @@ fn a_blocked_client_whose_end_nobody_has_told_is_found() {
     world.with(0, |shard, io| shard.find_hung_up(io));
     assert!(is_there(&world), "it waits");
     drop(stream);
-    // The first round finds that all were asked, and begins anew.
+    // The first round finds that all clients were checked, and starts over.
     (0..2).for_each(|_| world.with(0, |shard, io| shard.find_hung_up(io)));
     assert!(!is_there(&world));
     world.settle();
@@ -494,7 +495,7 @@ fn a_silent_client_whose_end_nobody_has_told_is_found() {
     last_words.write_all(b"PING\r\n").expect("room");
     assert_eq!(sweep(&mut world), [true, true], "both are connected");
     drop((stream, last_words));
-    assert_eq!(sweep(&mut world), [false, true], "what one has sent is still to be received");
+    assert_eq!(sweep(&mut world), [false, true], "the client with unread input must stay");
 }
 
 #[test]
@@ -507,13 +508,13 @@ fn a_pause_ends_without_housekeeping() {
     world.tick(1, || usize::MAX);
     world.send(writer, &format!("SET {there} v"));
     assert_eq!(world.replies(writer), "");
-    // By the clock of the machine, which timers go by, it is over already.
+    // Timers use the real clock, by which the pause is already over.
     world.settle();
     assert_eq!(world.replies(writer), "+OK ");
     (0..2).for_each(|core| assert!(!world.with(core, |shard, _| shard.is_paused())));
 }
 
-/// On a node of one core nothing leaves it in between.
+/// On a single-shard node, no message flushes the log in between.
 #[test]
 fn what_swapdb_finds_expired_is_logged_before_it() {
     let mut world = World::new(1);
@@ -526,7 +527,7 @@ fn what_swapdb_finds_expired_is_logged_before_it() {
     assert_eq!(world.data_of_replica(), world.data(), "{}", world.logged());
 }
 
-/// Entries that were passed already stand alone in their pages if their neighbours go behind the walk.
+/// Entries that compaction has already passed end up alone in their pages if their neighbours are freed afterwards.
 #[test]
 fn what_is_freed_while_memory_is_compacted_is_compacted_next() {
     let mut world = World::new(1);
@@ -559,31 +560,31 @@ const CLIENTS: usize = 6;
 
 struct Play {
     world: World,
-    dice: Dice,
+    rng: Dice,
     peers: Vec<Peer>,
-    /// What each of them is called in what it pushes to a list of its own, with rising numbers.
+    /// The name that each client uses in the increasing values it pushes to its own list.
     names: Vec<usize>,
     pushed: usize,
     demoted: bool,
-    /// One step of so many kills a client; 0: none.
+    /// A client is killed once per this many steps on average; 0 means never.
     kill_every: usize,
 }
 
 impl Play {
     fn string(&mut self) -> String {
-        format!("s{}", self.dice.below(4))
+        format!("s{}", self.rng.below(4))
     }
 
     fn list(&mut self) -> String {
-        format!("l{}", self.dice.below(3))
+        format!("l{}", self.rng.below(3))
     }
 
-    /// A command that may be part of a block.
+    /// Returns a random command that may be part of a block.
     fn command(&mut self) -> String {
         let (string, other) = (self.string(), self.string());
         let (list, into) = (self.list(), self.list());
-        let (stream, soon) = (self.dice.below(2), self.dice.below(30));
-        match self.dice.below(28) {
+        let (stream, soon) = (self.rng.below(2), self.rng.below(30));
+        match self.rng.below(28) {
             0..3 => format!("SET {string} {soon}"),
             3..5 => format!("SET {string} v PX {}", soon + 1),
             5 => format!("GET {string}"),
@@ -600,50 +601,50 @@ impl Play {
             18 => format!("PEXPIRE {list} {soon}"),
             19 => "DBSIZE".into(),
             20 => "RANDOMKEY".into(),
-            21 => format!("SWAPDB 0 {}", self.dice.below(2)),
-            22 => format!("SELECT {}", self.dice.below(2)),
+            21 => format!("SWAPDB 0 {}", self.rng.below(2)),
+            22 => format!("SELECT {}", self.rng.below(2)),
             23 => format!("XADD x{stream} * f v"),
             24 => format!("SORT {list} BY nosort GET s* STORE {into}"),
-            25 => format!("LLEN n{}", self.dice.below(CLIENTS)),
-            26 => format!("LTRIM n{} 0 -1", self.dice.below(CLIENTS)),
+            25 => format!("LLEN n{}", self.rng.below(CLIENTS)),
+            26 => format!("LTRIM n{} 0 -1", self.rng.below(CLIENTS)),
             _ => "CONFIG GET maxmemory".into(),
         }
     }
 
-    /// Some commands as a script, which declares up to two keys, whether it uses them or not.
+    /// Returns a random script that declares up to two keys, whether it uses them or not.
     fn script(&mut self) -> String {
-        let calls: Vec<String> = (0..1 + self.dice.below(5)).map(|_| self.command().replace(' ', "','")).collect();
-        let (keys, string, list) = (self.dice.below(3), self.string(), self.list());
+        let calls: Vec<String> = (0..1 + self.rng.below(5)).map(|_| self.command().replace(' ', "','")).collect();
+        let (keys, string, list) = (self.rng.below(3), self.string(), self.list());
         format!("EVAL \"redis.pcall('{}')\" {keys} {string} {list}", calls.join("') redis.pcall('"))
     }
 
     fn line(&mut self) -> String {
-        match self.dice.below(27) {
+        match self.rng.below(27) {
             0..3 => format!("BLPOP {} {} 0", self.list(), self.list()),
             3 => format!("BLMOVE {} {} LEFT RIGHT 0", self.list(), self.list()),
-            4 => format!("XREADGROUP GROUP g c BLOCK 0 STREAMS x{} >", self.dice.below(2)),
+            4 => format!("XREADGROUP GROUP g c BLOCK 0 STREAMS x{} >", self.rng.below(2)),
             5..9 => {
-                let commands: Vec<String> = (0..1 + self.dice.below(4)).map(|_| self.command()).collect();
+                let commands: Vec<String> = (0..1 + self.rng.below(4)).map(|_| self.command()).collect();
                 format!("MULTI\n{}\nEXEC", commands.join("\n"))
             }
             9 => format!("WATCH {}", self.string()),
-            10 if self.dice.below(3) == 0 => "FLUSHDB ASYNC".into(),
-            // Until long behind the present: timers go by the clock of the machine.
-            11 if self.dice.below(2) == 0 => "CLIENT PAUSE 1000000000000 WRITE".into(),
+            10 if self.rng.below(3) == 0 => "FLUSHDB ASYNC".into(),
+            // Pause until the far future, because timers use the real clock.
+            11 if self.rng.below(2) == 0 => "CLIENT PAUSE 1000000000000 WRITE".into(),
             12 => "CLIENT UNPAUSE".into(),
-            13 => format!("XREAD BLOCK 0 STREAMS x{} $", self.dice.below(2)),
+            13 => format!("XREAD BLOCK 0 STREAMS x{} $", self.rng.below(2)),
             14..19 => self.script(),
             19 => format!("MULTI\n{}\n{}\n{}\nEXEC", self.command(), self.script(), self.command()),
             _ => self.command(),
         }
     }
 
-    /// A command whose place among those of its connection can be seen in the end.
+    /// Returns a command whose order within its connection can be checked at the end.
     fn push(&mut self, peer: usize) -> String {
         self.pushed += 1;
         let element = format!("{}:{}", self.names[peer], self.pushed);
-        match self.dice.below(4) {
-            // It is there once, too, if the second key makes the script run again.
+        match self.rng.below(4) {
+            // The element must appear only once, even if the second key restarts the script.
             0 => format!("EVAL \"redis.call('RPUSH','n{peer}','{element}') redis.call('GET','{}')\" 0", self.string()),
             _ => format!("RPUSH n{peer} {element}"),
         }
@@ -666,50 +667,50 @@ impl Play {
     }
 
     fn step(&mut self) {
-        let core = self.world.any_core(&mut self.dice);
-        if self.kill_every > 0 && self.dice.below(self.kill_every) == 0 {
-            let gone = self.dice.below(self.peers.len());
+        let core = self.world.any_core(&mut self.rng);
+        if self.kill_every > 0 && self.rng.below(self.kill_every) == 0 {
+            let gone = self.rng.below(self.peers.len());
             self.world.hang_up(self.peers[gone]);
             self.peers[gone] = self.world.connect(core);
             self.pushed += 1;
             self.names[gone] = self.pushed;
         }
-        match self.dice.below(30) {
+        match self.rng.below(30) {
             0..7 => {
-                let peer = self.dice.below(CLIENTS);
-                let line = if self.dice.below(4) == 0 { self.push(peer) } else { self.line() };
+                let peer = self.rng.below(CLIENTS);
+                let line = if self.rng.below(4) == 0 { self.push(peer) } else { self.line() };
                 self.world.send(self.peers[peer], &line);
             }
-            7..9 => self.world.now_ms += self.dice.below(10) as u64,
+            7..9 => self.world.now_ms += self.rng.below(10) as u64,
             9..11 => self.world.expire(core),
             11 => {
-                let pressed = self.dice.below(3) == 0;
+                let pressed = self.rng.below(3) == 0;
                 self.world.press(core, pressed);
             }
-            12 if !self.demoted && self.dice.below(40) == 0 => {
+            12 if !self.demoted && self.rng.below(40) == 0 => {
                 self.demoted = true;
                 self.world.begin_demotion();
             }
             13 => {
-                let bytes = if self.dice.below(2) == 0 { OUTPUT_PAUSE_BYTES + 1 } else { 1 };
-                self.world.leave_unread(self.peers[self.dice.below(CLIENTS)], bytes);
+                let bytes = if self.rng.below(2) == 0 { OUTPUT_PAUSE_BYTES + 1 } else { 1 };
+                self.world.leave_unread(self.peers[self.rng.below(CLIENTS)], bytes);
             }
-            14 if self.dice.below(4) == 0 => self.world.move_slots(&mut self.dice),
+            14 if self.rng.below(4) == 0 => self.world.move_slots(&mut self.rng),
             14..18 => drop(self.world.run_tasks(core)),
             _ => {
-                let dice = &mut self.dice;
-                self.world.tick(core, || dice.below(3));
+                let rng = &mut self.rng;
+                self.world.tick(core, || rng.below(3));
             }
         }
     }
 
-    /// Looks at what is left. How often cores have got other slots.
+    /// Checks the final state. Returns the number of slot moves.
     fn end(mut self) -> u64 {
         let cores = 0..self.world.cores.len();
         cores.clone().for_each(|core| self.world.press(core, false));
         self.peers.iter().for_each(|peer| self.world.leave_unread(*peer, 1));
         self.world.settle();
-        // Who was held up, or waited for a key to go, may pause everybody again.
+        // A client that was paused or blocked may issue another CLIENT PAUSE.
         loop {
             cores.clone().for_each(|core| self.world.with(core, |shard, _| shard.unpause()));
             self.world.now_ms += 1000;
@@ -732,17 +733,17 @@ impl Play {
 fn random_histories_of_shards() {
     let mut moves = 0;
     for seed in seeds(number_from("BASALT_SIM_HISTORIES").unwrap_or(2000) / 20) {
-        let _told_on_failure = Seed(seed, Deaths::Random);
-        let mut dice = Dice::new(seed);
-        let world = World::new(1 + dice.below(3));
-        let peers: Vec<Peer> = (0..CLIENTS).map(|_| world.connect(world.any_core(&mut dice))).collect();
-        let kill_every = [0, 0, 100, 20][dice.below(4)];
+        let _printed_on_failure = Seed(seed, Deaths::Random);
+        let mut rng = Dice::new(seed);
+        let world = World::new(1 + rng.below(3));
+        let peers: Vec<Peer> = (0..CLIENTS).map(|_| world.connect(world.any_core(&mut rng))).collect();
+        let kill_every = [0, 0, 100, 20][rng.below(4)];
         let names = (0..CLIENTS).collect();
-        let mut play = Play { world, dice, peers, names, pushed: CLIENTS, demoted: false, kill_every };
+        let mut play = Play { world, rng, peers, names, pushed: CLIENTS, demoted: false, kill_every };
         for step in 0..STEPS {
             // Clients become heavy and light again.
             if seed % 2 == 1 && step % 10 == 0 {
-                clock::simulated::set_step([0, 0, 1_000, 20_000, 1_000_000][play.dice.below(5)]);
+                clock::simulated::set_step([0, 0, 1_000, 20_000, 1_000_000][play.rng.below(5)]);
             }
             play.step();
         }

@@ -1,10 +1,10 @@
-//! Slots that change their core under those who wait for their keys, watch them or have read them.
+//! Tests of slot moves while clients block on, watch or track the moved keys.
 
 use super::shards::{Held, key, write_both};
 use crate::config::Permission;
 use crate::shard::simulator::world::{Peer, World};
 
-/// A world of two cores whose clients may say DEBUG.
+/// Returns a world of two shards with DEBUG enabled.
 fn world() -> World {
     let world = World::new(2);
     allow_debug(&world);
@@ -59,7 +59,7 @@ fn who_waits_for_a_key_or_watches_it_goes_on() {
         )),
         (0, true, true)
     );
-    // One goes while its key is elsewhere, the others are served in their order.
+    // One waiter disconnects while its key is on another shard. The others are served in order.
     world.hang_up(waiters[0]);
     world.settle();
     world.send(writer, &format!("RPUSH {list} a"));
@@ -100,7 +100,7 @@ fn who_has_read_a_key_is_told_of_its_change() {
     assert!(world.replies(reader).contains("invalidate"));
 }
 
-/// What is under way does not end, as clients are paused: commands go on, and the slots stay.
+/// Work in flight cannot finish because clients are paused. The move times out, commands resume, and the slots stay.
 #[test]
 fn a_move_gives_up_in_time() {
     let Held { mut world, keys: [here, there], .. } = Held::by(write_both);

@@ -1,72 +1,73 @@
-//! Clients of several cores whose commands, MULTI blocks and WATCHes meet in a few keys, and who may go at every step.
+//! Random histories in which clients on several shards contend for a few keys with commands, MULTI blocks and WATCH,
+//! and may disconnect at any step.
 //!
-//! Checked in every history: it comes to an end, every lock is free then, and everything that clients were answered is explained by one core that
-//! runs their commands one after another, in the order of the log (see [`history`](super::history)). Single commands on a key take their turns as they
-//! arrive. What is there in the end is read like anything else: so no entry was lost, and none is away from home.
+//! Every history checks that it terminates with all locks free, and that a single shard running the commands in log
+//! order explains every reply (see [`history`](super::history)). Single commands on a key run in arrival order. The
+//! final state is read like any other, which shows that no entry was lost or left on the wrong shard.
 
 use super::history::{Operation, check};
 use super::world::{Peer, World};
 use super::{Deaths, Seed, number_from, seeds};
 use crate::keyspace::Dice;
 
-/// What the seed decides once for a history.
+/// The parameters of a history, derived from its seed.
 struct Setting {
     keys: usize,
-    /// All clients together.
+    /// Total operations of all clients.
     operations: usize,
-    /// How many messages of another core a core takes in a tick, at most.
+    /// Maximum messages that a shard receives from another shard per tick.
     messages: usize,
-    /// Of a thousand operations, how many are single commands, and how many of the others concern whole shards.
+    /// Single commands per thousand operations. `whole` is the number per thousand of the rest that lock whole shards.
     single: usize,
     whole: usize,
-    /// Of a thousand commands, how many write.
+    /// Writes per thousand commands.
     writes: usize,
-    /// One step of so many kills a client; 0: none.
+    /// A client is killed once per this many steps on average; 0 means never.
     kill_every: usize,
 }
 
 struct Play {
     setting: Setting,
-    dice: Dice,
+    rng: Dice,
     deaths: Deaths,
     now: usize,
     world: World,
-    /// Each with the operation that is not answered yet.
+    /// Each client with its unanswered operation, if any.
     clients: Vec<(Peer, Option<usize>)>,
-    /// By sender and receiver: those pairs between which messages take long.
+    /// Whether messages are slow, indexed by sender and receiver.
     slow: Vec<Vec<bool>>,
     operations: Vec<Operation>,
 }
 
 impl Play {
     fn new(seed: u64, deaths: Deaths) -> Play {
-        let mut dice = Dice::new(seed);
-        let world = World::new(1 + dice.below(4));
-        let (cores, clients) = (world.cores.len(), 1 + dice.below(10));
+        let mut rng = Dice::new(seed);
+        let world = World::new(1 + rng.below(4));
+        let (cores, clients) = (world.cores.len(), 1 + rng.below(10));
         let mut setting = Setting {
-            keys: 1 + dice.below(8),
-            operations: clients * (1 + dice.below(8)),
-            messages: [1, 2, 10][dice.below(3)],
-            single: dice.below(800),
-            whole: [0, 50, 200][dice.below(3)],
-            writes: 100 + dice.below(900),
-            kill_every: [0, 0, 300, 60, 15][dice.below(5)],
+            keys: 1 + rng.below(8),
+            operations: clients * (1 + rng.below(8)),
+            messages: [1, 2, 10][rng.below(3)],
+            single: rng.below(800),
+            whole: [0, 50, 200][rng.below(3)],
+            writes: 100 + rng.below(900),
+            kill_every: [0, 0, 300, 60, 15][rng.below(5)],
         };
         if !matches!(deaths, Deaths::Random) {
-            // Each of its steps becomes a history of its own.
+            // Keep it short, because each step becomes a history of its own.
             setting.operations = setting.operations.min(15);
         }
-        let clients = (0..clients).map(|_| (world.connect(world.any_core(&mut dice)), None)).collect();
-        // The last sender is the replication executor.
-        let slow = (0..=cores).map(|_| (0..cores).map(|_| dice.below(8) == 0).collect()).collect();
-        Play { setting, dice, deaths, now: 0, world, clients, slow, operations: Vec::new() }
+        let clients = (0..clients).map(|_| (world.connect(world.any_core(&mut rng)), None)).collect();
+        // The last sender is the control executor.
+        let slow = (0..=cores).map(|_| (0..cores).map(|_| rng.below(8) == 0).collect()).collect();
+        Play { setting, rng, deaths, now: 0, world, clients, slow, operations: Vec::new() }
     }
 
-    /// Runs to the end, and checks everything; how many steps it took.
+    /// Runs the history to its end and checks it. Returns the number of steps.
     fn run(mut self) -> usize {
         while self.operations.len() < self.setting.operations || self.clients.iter().any(|(_, work)| work.is_some()) {
             self.step();
-            assert!(self.now < 100_000, "it does not come to an end: {:#?}", self.operations);
+            assert!(self.now < 100_000, "the history does not terminate: {:#?}", self.operations);
         }
         let steps = self.now;
         self.end();
@@ -76,21 +77,21 @@ impl Play {
     fn step(&mut self) {
         self.now += 1;
         self.kill_someone();
-        let client = self.dice.below(self.clients.len());
+        let client = self.rng.below(self.clients.len());
         let core = if self.clients[client].1.is_none() && self.operations.len() < self.setting.operations {
             let commands = self.commands();
             self.begin(client, commands);
             self.clients[client].0.core
         } else {
-            let first = self.world.any_core(&mut self.dice);
+            let first = self.world.any_core(&mut self.rng);
             let cores = self.world.cores.len();
             (first..first + cores).map(|core| core % cores).find(|core| self.world.is_due(*core)).unwrap_or(first)
         };
-        let Play { world, dice, slow, setting, .. } = self;
+        let Play { world, rng, slow, setting, .. } = self;
         let mut senders = (0..slow.len()).filter(|from| *from != core);
         world.tick(core, || {
-            let from = senders.next().expect("each is asked for once");
-            if slow[from][core] && dice.below(8) > 0 { 0 } else { 1 + dice.below(setting.messages) }
+            let from = senders.next().expect("one call per sender");
+            if slow[from][core] && rng.below(8) > 0 { 0 } else { 1 + rng.below(setting.messages) }
         });
         self.hear(core);
         self.world.run_tasks(core);
@@ -100,11 +101,11 @@ impl Play {
         let every = self.setting.kill_every;
         let victim = match self.deaths {
             Deaths::One { step, client } if step == self.now => client % self.clients.len(),
-            Deaths::Random if every > 0 && self.dice.below(every) == 0 => self.dice.below(self.clients.len()),
+            Deaths::Random if every > 0 && self.rng.below(every) == 0 => self.rng.below(self.clients.len()),
             Deaths::One { .. } | Deaths::Random | Deaths::None => return,
         };
         self.world.hang_up(self.clients[victim].0);
-        self.clients[victim] = (self.world.connect(self.world.any_core(&mut self.dice)), None);
+        self.clients[victim] = (self.world.connect(self.world.any_core(&mut self.rng)), None);
     }
 
     // Clients
@@ -116,7 +117,7 @@ impl Play {
         self.operations.push(Operation::new(peer.core, commands, self.now));
     }
 
-    /// Replies leave at the end of a tick.
+    /// Collects the replies that a shard sent at the end of its tick.
     fn hear(&mut self, core: usize) {
         for (peer, work) in self.clients.iter_mut().filter(|(peer, _)| peer.core == core) {
             if let Some(number) = *work
@@ -129,20 +130,20 @@ impl Play {
         }
     }
 
-    /// What a client sends at once.
+    /// Returns random commands for a client to send in one go.
     fn commands(&mut self) -> String {
         let (first, second) = (self.command(), self.command());
-        if self.dice.below(1000) < self.setting.single {
+        if self.rng.below(1000) < self.setting.single {
             return first;
         }
-        if self.dice.below(1000) < self.setting.whole {
-            return match self.dice.below(3) {
+        if self.rng.below(1000) < self.setting.whole {
+            return match self.rng.below(3) {
                 0 => "DBSIZE".into(),
                 1 => format!("MULTI\n{first}\nDBSIZE\n{second}\nEXEC"),
                 _ => format!("MULTI\n{first}\nFLUSHALL ASYNC\nSET {} {}\nEXEC", self.key(), self.value()),
             };
         }
-        match self.dice.below(4) {
+        match self.rng.below(4) {
             0 => {
                 let watched = self.key();
                 format!("WATCH {watched}\nGET {watched}\nMULTI\n{first}\n{second}\nEXEC")
@@ -154,7 +155,7 @@ impl Play {
 
     fn command(&mut self) -> String {
         let (key, other, value) = (self.key(), self.key(), self.value());
-        match (self.dice.below(1000) < self.setting.writes, self.dice.below(4)) {
+        match (self.rng.below(1000) < self.setting.writes, self.rng.below(4)) {
             (true, 0) => format!("MSET {key} {value} {other} {value}"),
             (true, 1) => format!("APPEND {key} {value}"),
             (true, _) => format!("SET {key} {value}"),
@@ -164,20 +165,20 @@ impl Play {
     }
 
     fn key(&mut self) -> String {
-        format!("k{}", self.dice.below(self.setting.keys))
+        format!("k{}", self.rng.below(self.setting.keys))
     }
 
-    /// Names the operation that writes it.
+    /// Returns a value that identifies the operation that writes it.
     fn value(&self) -> String {
         format!("#{};", self.operations.len())
     }
 
-    // The end
+    // Final checks
 
     fn end(mut self) {
         self.world.settle();
         self.world.assert_at_rest(&self.clients.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
-        // What clients have left behind is over as well.
+        // Operations of disconnected clients have finished too.
         for operation in &mut self.operations {
             operation.returned = operation.returned.or(Some(self.now));
         }
@@ -192,7 +193,7 @@ impl Play {
         }
     }
 
-    /// The operations that have written, in the order of the log.
+    /// Returns the operations that wrote, in log order.
     fn written(&self) -> Vec<usize> {
         let log = self.world.logged();
         let names = log.split('#').skip(1).filter_map(|rest| rest.split(';').next());
@@ -203,7 +204,7 @@ impl Play {
 }
 
 fn play(seed: u64, deaths: Deaths) -> usize {
-    let _told_on_failure = Seed(seed, deaths);
+    let _printed_on_failure = Seed(seed, deaths);
     Play::new(seed, deaths).run()
 }
 
@@ -214,7 +215,7 @@ fn random_histories() {
     }
 }
 
-/// A client dies at each step of a history in turn, and another in each.
+/// Replays a history once per step, disconnecting a different client at that step each time.
 #[test]
 fn a_client_may_die_at_every_step() {
     let mut left = number_from("BASALT_SIM_HISTORIES").unwrap_or(2000) as usize / 5;

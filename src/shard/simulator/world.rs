@@ -1,7 +1,8 @@
-//! A node of several shards on one thread: what production runs, with a test for the outside world.
+//! The simulated node: several production shards on one thread, with the test as the outside world.
 //!
-//! The test is the clock, the clients and the replication executor: it decides which core has a tick, how many messages arrive in it, and when tasks
-//! run. What the cores log is executed by a replica, which is another such node of one shard.
+//! The test plays the clock, the clients and the control executor. It decides which shard ticks, how many messages
+//! arrive in the tick, and when tasks run. The shards' log is replayed by a replica, which is another such node with
+//! one shard.
 
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
@@ -28,10 +29,10 @@ use crate::slots::{SLOTS, SlotMap};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// Rounds in which nothing moves before a node counts as at rest.
+/// Number of rounds without activity after which a node counts as idle.
 const QUIET_ROUNDS: usize = 3;
 
-/// A client, and where it is connected.
+/// A client, identified by its shard and socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub core: usize,
@@ -40,7 +41,7 @@ pub struct Peer {
 
 pub struct World {
     pub cores: Vec<Rc<Core<Shard>>>,
-    /// The replication executor's end.
+    /// The control executor's end of the message mesh.
     replication: ShardIo,
     shared: Arc<Shared>,
     pub now_ms: u64,
@@ -87,14 +88,14 @@ impl World {
             shard.shared.add_client(core);
             let mut client =
                 Client::new(id, socket, Ends { peer: None, local: None }, None, Session::internal(), shard.now_ms);
-            // Something is being sent for ever, so its replies stay where the test finds them.
+            // Pretend that a send is always in flight, so that replies stay where the test can read them.
             client.output.sending_bytes = 1;
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));
             Peer { core, socket }
         })
     }
 
-    /// A client with a socket of its own, of which no event ever comes.
+    /// Connects a client with a real socket that never produces events.
     pub fn connect_deaf(&self, core: usize) -> (Peer, UnixStream) {
         let (ours, theirs) = UnixStream::pair().expect("sockets");
         let peer = self.with(core, |shard, io| {
@@ -108,7 +109,7 @@ impl World {
         (peer, theirs)
     }
 
-    /// A client sends commands, one on each line.
+    /// Sends commands from a client, one per line.
     pub fn send(&self, peer: Peer, lines: &str) {
         self.with(peer.core, |shard, io| {
             shard.serve(io, peer.socket, |shard, io, connection| {
@@ -118,7 +119,7 @@ impl World {
         });
     }
 
-    /// What a client was answered since the last call.
+    /// Takes the replies that a client has received since the last call.
     pub fn replies(&self, peer: Peer) -> String {
         self.with(peer.core, |shard, _| {
             let Some(connection) = shard.clients.get_mut(peer.socket) else { return "(gone)".to_owned() };
@@ -126,7 +127,7 @@ impl World {
         })
     }
 
-    /// The same, once nothing that the client has sent waits any more.
+    /// Takes a client's replies once all its commands have been answered.
     pub fn answer(&self, peer: Peer) -> Option<String> {
         let is_served = self.with(peer.core, |shard, _| {
             shard.clients.get_mut(peer.socket).is_some_and(|Connection { input, client }| {
@@ -136,7 +137,7 @@ impl World {
         is_served.then(|| self.replies(peer))
     }
 
-    /// So much of what a client was answered waits for it to read.
+    /// Pretends that `bytes` of a client's output are waiting for it to read.
     pub fn leave_unread(&self, peer: Peer, bytes: usize) {
         self.with(peer.core, |shard, _| {
             shard.with_connection(peer.socket, |shard, connection| {
@@ -150,9 +151,10 @@ impl World {
         self.with(peer.core, |shard, io| shard.close(io, peer.socket));
     }
 
-    // Time and order
+    // Time and scheduling
 
-    /// A tick of one core, in which up to `most` messages of each other one arrive. Whether anything did.
+    /// Runs one tick of a shard, delivering up to `most` messages from each other executor. Returns whether anything
+    /// happened.
     pub fn tick(&mut self, core: usize, mut most: impl FnMut() -> usize) -> bool {
         let moved = self.with(core, |shard, io| {
             let mut moved = shard.clients.has_runnable();
@@ -173,12 +175,12 @@ impl World {
         moved
     }
 
-    /// Whether something has arrived for a core, or somebody there is to go on.
+    /// Returns whether a shard has messages or runnable clients.
     pub fn is_due(&self, core: usize) -> bool {
         self.with(core, |shard, io| shard.clients.has_runnable() || testing::has_mail(io))
     }
 
-    /// Lets the tasks of a core run that can. Whether any did.
+    /// Runs a shard's runnable tasks. Returns whether there were any.
     pub fn run_tasks(&mut self, core: usize) -> bool {
         let any = testing::run_tasks(&self.cores[core]);
         self.with(core, |shard, io| {
@@ -197,7 +199,7 @@ impl World {
                         self.shared.sequencer.merged(batch.bytes.len());
                         self.log.insert(batch.number, batch);
                     }
-                    // There is no stream that would have to rest.
+                    // There is no stream to pause.
                     Message::Control(control) => match *control {
                         Control::Emptied { answer, .. } => answer.send(&mut self.replication, Ok(())),
                         Control::RestStream(answer) => answer.send(&mut self.replication, None),
@@ -213,7 +215,7 @@ impl World {
         testing::flush(&mut self.replication);
     }
 
-    /// Lets everything happen that can, in any order.
+    /// Runs ticks and tasks until nothing more happens.
     pub fn settle(&mut self) {
         let mut quiet = 0;
         for _ in 0..1_000_000 {
@@ -221,20 +223,20 @@ impl World {
             for core in 0..self.cores.len() {
                 moved |= self.tick(core, || usize::MAX);
                 moved |= self.run_tasks(core);
-                // Eviction sleeps now and then, and lets clients go on that have waited for it when it finds the limit lifted.
+                // Eviction sleeps at times, and resumes its waiting clients when it finds the limit lifted.
                 moved |= self.with(core, |shard, _| shard.data.eviction.is_on && !shard.has_limit());
             }
-            // Who moves slots sleeps, too.
+            // A slot move sleeps too.
             moved |= self.shared.moves_slots.load(Ordering::Relaxed);
             quiet = if moved { 0 } else { quiet + 1 };
             if quiet == QUIET_ROUNDS {
                 return;
             }
         }
-        panic!("it does not come to rest");
+        panic!("the node never becomes idle");
     }
 
-    /// All cores become a replica's at one moment, as REPLICAOF has it.
+    /// Starts making all shards replicas at one moment, as REPLICAOF does.
     pub fn begin_demotion(&self) {
         let core = self.cores[0].clone();
         self.cores[0].tasks.spawn(async move {
@@ -244,7 +246,7 @@ impl World {
         });
     }
 
-    /// Sets or lifts a limit of memory that is always exceeded.
+    /// Sets or lifts a memory limit that is always exceeded.
     pub fn press(&self, core: usize, pressed: bool) {
         self.with(core, |shard, _| {
             let mut config = (*shard.config).clone();
@@ -253,19 +255,20 @@ impl World {
         });
     }
 
-    /// Gives the cores slots by lot, often all to one of them and some that have keys pinned, through a core whose client asks for it.
-    pub fn move_slots(&self, dice: &mut Dice) {
+    /// Starts a move to a random slot map from a random shard. The map often gives all slots to one shard, and pins
+    /// some slots that have keys.
+    pub fn move_slots(&self, rng: &mut Dice) {
         let mut ends: Vec<u16> =
-            (1..self.cores.len()).map(|_| [0, SLOTS, dice.below(SLOTS.into()) as u16][dice.below(3)]).collect();
+            (1..self.cores.len()).map(|_| [0, SLOTS, rng.below(SLOTS.into()) as u16][rng.below(3)]).collect();
         ends.sort_unstable();
         let starts = [0].into_iter().chain(ends.iter().copied());
         let counts: Vec<u16> =
             starts.zip(ends.iter().copied().chain([SLOTS])).map(|(start, end)| end - start).collect();
         let used = self.data().into_keys().map(|(_, key)| crate::slots::slot_of(key.as_bytes()));
-        let chosen: Vec<u16> = used.filter(|_| dice.below(4) == 0).take(2).collect();
-        let pins = chosen.into_iter().map(|slot| (slot, dice.below(self.cores.len())));
+        let chosen: Vec<u16> = used.filter(|_| rng.below(4) == 0).take(2).collect();
+        let pins = chosen.into_iter().map(|slot| (slot, rng.below(self.cores.len())));
         let target = SlotMap::with_counts(&counts).expect("all slots").pinning(pins);
-        let core = self.cores[self.any_core(dice)].clone();
+        let core = self.cores[self.any_core(rng)].clone();
         core.clone().tasks.spawn(async move { drop(move_slots(&core, &target, Need::Required).await) });
     }
 
@@ -274,9 +277,9 @@ impl World {
         self.with(core, |shard, io| while shard.expire_some(io, now_ms, 1000) {});
     }
 
-    // What is left
+    // Inspecting the final state
 
-    /// All keys, those whose time has passed included, with digests of what they hold.
+    /// Returns all keys, including expired ones, with digests of their values.
     pub fn data(&self) -> BTreeMap<(usize, String), String> {
         let mut data = BTreeMap::new();
         for core in 0..self.cores.len() {
@@ -294,7 +297,7 @@ impl World {
         data
     }
 
-    /// What a replica has that executes everything that was logged.
+    /// Returns the data of a replica that has replayed the whole log.
     pub fn data_of_replica(&self) -> BTreeMap<(usize, String), String> {
         let mut replica = World::new(1);
         replica.now_ms = self.now_ms;
@@ -316,7 +319,7 @@ impl World {
         replica.data()
     }
 
-    /// Everything that was logged, for a test that fails.
+    /// Returns the whole log as text, for failure messages.
     pub fn logged(&self) -> String {
         let text = |batch: &LogBatch| String::from_utf8_lossy(&batch.bytes).replace("\r\n", " ");
         self.log.values().map(|batch| format!("{}: {}\n", batch.number, text(batch))).collect()
@@ -326,24 +329,25 @@ impl World {
         (0..self.cores.len()).map(|core| self.with(core, |shard, _| shard.transactions.blocked().len())).sum()
     }
 
-    /// Nobody waits, or holds anything, without a reason.
+    /// Asserts that no client waits, and no lock is held, without a reason.
     pub fn assert_at_rest(&mut self, peers: &[Peer]) {
-        // A stream that is there may have nothing new for who waits for it: so all are offered their keys once more.
+        // An existing stream may have nothing new for its waiters, so offer every key again and check that none is
+        // served.
         let blocked = self.blocked_clients();
         for core in 0..self.cores.len() {
             self.with(core, |shard, _| (0..shard.data.keyspace.databases()).for_each(|db| shard.database_changed(db)));
         }
         self.settle();
-        assert_eq!(self.blocked_clients(), blocked, "somebody waited for a key that was ready");
+        assert_eq!(self.blocked_clients(), blocked, "a client was blocked on a ready key");
         for core in 0..self.cores.len() {
             self.with(core, |shard, _| {
                 assert!(
                     shard.transactions.locks().is_idle(),
-                    "core {core}: {} locks, {} wait",
+                    "shard {core}: {} locks, {} waiting",
                     shard.transactions.locks().len(),
                     shard.transactions.locks().waiting()
                 );
-                assert!(shard.transactions.are_still(0), "core {core}: transactions are left, or keys kept for nobody");
+                assert!(shard.transactions.are_still(0), "shard {core}: leftover transactions or reserved keys");
             });
         }
         for peer in peers {
@@ -357,7 +361,7 @@ impl World {
         }
     }
 
-    pub fn any_core(&self, dice: &mut Dice) -> usize {
-        dice.below(self.cores.len())
+    pub fn any_core(&self, rng: &mut Dice) -> usize {
+        rng.below(self.cores.len())
     }
 }
