@@ -1,8 +1,9 @@
-//! Access control at work on one core: its copy of the users, the checks, and what a change of users does to clients.
+//! Access control (ACL) on one shard: its copy of the users, permission checks, and the effect of user changes on
+//! clients.
 //!
-//! A command is checked on its client's core when it arrives; again when EXEC runs it, or a key wakes it. A script's commands are checked where the
-//! script runs, against the user as it was when the script arrived there. The commands of an unrestricted user are not
-//! checked (`Session::is_checked`).
+//! A command is checked on its client's shard when it arrives, and again when EXEC runs it or a key unblocks it. A
+//! script's commands are checked where the script runs, against the user as it was when the script arrived there. The
+//! commands of an unrestricted user are not checked (`Session::is_checked`).
 
 use std::rc::Rc;
 
@@ -24,9 +25,9 @@ const NOT_SELECTED: Error = Error::text("NOPERM The SELECT before this command i
 
 pub struct Access {
     pub users: Users,
-    /// What this core has denied since the last ACL LOG.
+    /// Denials on this shard since the last ACL LOG.
     pub recent: Log,
-    /// The node's log; only that of the first shard is used.
+    /// The node-wide ACL log. Used only on the first shard.
     pub log: Log,
 }
 
@@ -35,7 +36,8 @@ impl Access {
         Access { users: Users::new(&config.requirepass), recent: Log::default(), log: Log::default() }
     }
 
-    /// The user of a script from another core. One that this core does not know, as a change is under way, may do nothing.
+    /// Returns the user for a script from another shard. A user that is unknown here, because an ACL change is in
+    /// progress, has no permissions.
     pub fn user_of_script(&self, name: &str) -> Rc<User> {
         self.users.get(name.as_bytes()).cloned().unwrap_or_else(|| Rc::new(User::without_permissions(name)))
     }
@@ -46,7 +48,7 @@ impl Shard {
         Request { commands: &self.commands, id, args: *args, database }
     }
 
-    /// Whether a client may run or queue a command.
+    /// Checks that a client may run or queue a command.
     pub(super) fn authorize(
         &mut self,
         io: &mut ShardIo,
@@ -72,7 +74,7 @@ impl Shard {
         }
     }
 
-    /// Whether all commands of a block are still allowed.
+    /// Returns whether all commands of a MULTI block are still allowed.
     pub(super) fn allows_block(&self, user: &User, batch: &Batch) -> bool {
         batch.requests.iter().all(|queued| {
             let request = self.acl_request(queued.command, &batch.args(queued), queued.origin.database.into());
@@ -80,7 +82,7 @@ impl Shard {
         })
     }
 
-    /// Whether EXEC may run a command that was queued for `database`.
+    /// Checks that EXEC may run a command that was queued for `database`.
     #[inline]
     pub(super) fn authorize_in_block(
         &mut self,
@@ -90,7 +92,7 @@ impl Shard {
         args: &Args<'_>,
         database: usize,
     ) -> Outcome {
-        // It would run in a database that it was not meant for, and whose keys were not checked out.
+        // The command would run in the wrong database, whose keys were not checked out.
         if database != client.session.database
             && !client.session.modes.applies
             && !matches!(self.commands.get(id).handler, Handler::Server(Server::Select))
@@ -106,7 +108,7 @@ impl Shard {
         Err(error)
     }
 
-    // The log
+    // ACL log
 
     /// Counts and logs a denial. Without `io`, the log lacks the client's file descriptor.
     #[cold]
@@ -128,7 +130,7 @@ impl Shard {
         }
     }
 
-    /// The script of a client of this core has ended elsewhere or later. The client may be gone.
+    /// Logs the denials of a script that finished on another shard or after a delay. Its client may have disconnected.
     pub(super) fn on_script_denials(&mut self, io: &mut ShardIo, socket: SocketId, denials: Vec<Denial>) {
         let client = self.clients.get(socket).map(|client| self.client_line(Some(io), client));
         self.log_script_denials(denials, &client.unwrap_or_default());
@@ -153,10 +155,10 @@ impl Shard {
         line
     }
 
-    // Changes
+    // User changes
 
-    /// Takes over a change of users, and closes the clients whose user is gone or has lost a channel that they are subscribed to. The client with the id
-    /// `asking` gets its reply first.
+    /// Applies a user change, and closes clients whose user was deleted or lost a channel that they subscribe to. The
+    /// client with id `asking` gets its reply first.
     pub fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
         self.access.users.apply(change);
         let clients = self.clients.iter().map(|connection| &connection.client);

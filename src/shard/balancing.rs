@@ -1,9 +1,11 @@
-//! Cores follow the load: a task of the first shard measures the cores, asks the [`Balancer`], and has slots and connections moved.
+//! Load balancing: a task on the first shard measures the shards, consults the [`Balancer`], and moves slots and
+//! connections.
 //!
 //! Invariants
-//! - no measurement covers a move of slots
-//! - a core that this task has left with slots counts as active, also after a move that has ended halfway
-//! - what the configuration demands is tried until it holds; what the load suggests is the balancer's to suggest again
+//! - No measurement spans a slot move.
+//! - A shard that still has slots counts as active, even after a partial move.
+//! - A move required by the configuration is retried until it succeeds. A load-based move is retried only if the
+//!   balancer suggests it again.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -32,38 +34,39 @@ use crate::session::client::{Connection, PauseReason};
 use crate::slots::{SLOTS, SlotMap};
 
 const ROUND: Duration = Duration::from_millis(100);
-/// After a move that the configuration demands has failed. Each try may hold clients up.
+/// Delay before retrying a move that the configuration requires. Each attempt may stall clients.
 const RETRY: Duration = Duration::from_secs(1);
-/// Connections are spread in so many steps after the number of cores has changed, with this pause after each.
+/// Number of steps in which connections are spread after the shard count changes. `SPREAD_PAUSE` follows each step.
 const SPREAD_STEPS: usize = 4;
 const SPREAD_PAUSE: Duration = Duration::from_millis(20);
-/// How often idle processors are counted under a settled load. `/proc/stat` is slow to read on large machines.
+/// Interval between counts of idle CPUs under steady load. `/proc/stat` is slow to read on large machines.
 const GAUGE_MS: u128 = 1_000;
-/// The seconds that a busy core is taken to sleep at most at a time. What else is missing from its time went to interrupts or the hypervisor.
+/// Assumed longest sleep of a busy executor, in seconds. Any other missing time is attributed to interrupts or the
+/// hypervisor.
 const LONGEST_SLEEP: f64 = 1e-3;
-/// CPU share below which a core's connections are not looked at.
+/// CPU share below which a shard's connections are not inspected.
 const ASLEEP: f64 = 0.01;
-/// A primary's stream waits for no reply, so it counts as many clients.
+/// The number of clients that a replication stream counts as, since it never waits for replies.
 const STREAM_CLIENTS: f64 = 256.0;
-/// How often large slots are looked at again while there are any: the pin of one that has shrunk may be what prevents a decision.
+/// Interval between rechecks of large slots. A slot that has shrunk but is still pinned could block a decision.
 const LARGE_SLOTS_MS: u64 = 2_000;
 /// Slots that each round of `shards-balance shuffle` pins.
 const SHUFFLED_PINS: usize = 2;
 
 const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
 
-/// A core's part.
+/// Per-shard load balancing state.
 #[derive(Default)]
 pub struct Balancing {
-    /// The scheduler's figures of this thread, opened by the first measurement. Not every kernel has them.
+    /// This thread's scheduler statistics, opened by the first measurement. Not every kernel provides them.
     schedstat: Option<Option<File>>,
     last: Reading,
-    /// Kept by the first shard: whether its task runs, and what that has done.
+    /// Whether the balancing task has started. This field and `info` are used only on the first shard.
     is_started: bool,
     pub info: BalanceInfo,
 }
 
-/// Counters since the start.
+/// Cumulative counters since start-up.
 #[derive(Default)]
 struct Reading {
     uptime: Duration,
@@ -74,13 +77,14 @@ struct Reading {
 }
 
 impl Shard {
-    /// Not during a snapshot, which takes the idle time and lets no slot move; nor while a replica waits for its first data, which all cores are to load.
+    /// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
+    /// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
     fn is_load_telling(&self) -> bool {
         let awaits_data = self.role() == (Role::Replica { link_up: false }) && self.key_count() == 0;
         !self.data.snapshots.is_running() && !awaits_data
     }
 
-    /// What this core has done since the last call.
+    /// Returns this shard's load since the last call.
     fn measure_load(&mut self, io: &ShardIo) -> CoreLoad {
         let schedstat = self.balancing.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
         let now = Reading {
@@ -92,7 +96,7 @@ impl Shard {
         };
         let (last, now) = (std::mem::replace(&mut self.balancing.last, now), &self.balancing.last);
         let elapsed = (now.uptime - last.uptime).max(Duration::from_micros(1));
-        // CONFIG RESETSTAT sets counters back.
+        // CONFIG RESETSTAT resets the counters.
         let per_second = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now) as f64 / elapsed.as_secs_f64();
         let rate = |counter: fn(&Counters) -> u64| per_second(counter(&now.counters), counter(&last.counters));
         let busy = now.ran.saturating_sub(last.ran).div_duration_f64(elapsed);
@@ -114,7 +118,8 @@ impl Shard {
         }
     }
 
-    /// The clients that were in use within this time, and those that wait for a core now. Extrapolated from about [`WEIGHED_A_ROUND`] of them.
+    /// Returns the number of clients active during `within`, and the number waiting for a shard. Both are extrapolated
+    /// from about [`CLIENTS_WEIGHED_PER_ROUND`] clients.
     fn count_clients(&self, within: Duration) -> (f64, f64) {
         let stride = 1 + self.shared.of(self.id).clients.load(Ordering::Relaxed) / WEIGHED_A_ROUND;
         let since_ms = self.now_ms.saturating_sub(within.as_millis() as u64);
@@ -144,27 +149,28 @@ struct Driver {
     shared: Arc<Shared>,
     balancer: Balancer,
     gauge: Gauge,
-    /// When the cores were measured, unless anything has changed since.
+    /// Time of the last measurement, or `None` if something has changed since.
     measured: Option<Instant>,
-    /// A move that the configuration demands has ended halfway.
+    /// Whether a move required by the configuration stopped halfway.
     is_unfinished: bool,
     /// `shards-balance` in the last round.
     mode: Balance,
-    /// When the large slots were last looked for.
+    /// Time of the last search for large slots.
     large_slots_ms: u64,
-    /// So many shards have their listeners; the others get no slots. When the next try to open theirs is due.
+    /// Number of shards that have listeners. The others get no slots; opening their listeners is retried at
+    /// `listen_at_ms`.
     listening: usize,
     listen_at_ms: u64,
 }
 
-/// Starts the task unless it runs. A node that has never been given a second shard has none.
+/// Starts the balancing task unless it is running. A node that has only ever had one shard does not run it.
 pub fn start(core: &Rc<Core<Shard>>) {
     if !core.with(|shard, _| std::mem::replace(&mut shard.balancing.is_started, true)) {
         core.tasks.spawn(follow_load(core.clone()));
     }
 }
 
-/// Runs as long as the node does.
+/// Runs balancing rounds for the lifetime of the node.
 async fn follow_load(core: Rc<Core<Shard>>) {
     let (shared, mode, listening) =
         core.with(|shard, _| (shard.shared.clone(), shard.config.balance(), shard.shards()));
@@ -245,7 +251,7 @@ impl Driver {
         match add_shards(&self.core).await {
             Ok(()) => {
                 self.balancer = Balancer::default();
-                info!("The node has {} shards now, {before} before", self.shards());
+                info!("Shard count increased from {before} to {}", self.shards());
             }
             Err(error) => {
                 self.report(
@@ -275,7 +281,8 @@ impl Driver {
         self.shared.started.elapsed().as_millis() as u64
     }
 
-    /// Measures the active cores; also returns the CPU share of each. Without the time of the measurement before, that only begins the next one.
+    /// Measures the active shards, and also returns each one's CPU share. If `since` is `None`, only starts a new
+    /// interval.
     async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
         let measure =
             |id| ask(&self.core, id, |shard, io| (shard.measure_load(io), shard.take_heat(), shard.transfers()));
@@ -297,7 +304,7 @@ impl Driver {
         Some((Sample { now_ms: self.now_ms(), elapsed_ms: elapsed?.as_millis() as u64, processors, ..sample }, busy))
     }
 
-    /// Only while the node is busy enough for the answer to matter.
+    /// Estimates the available CPUs, but only while the node is busy enough for the answer to matter.
     fn count_processors(&mut self, total: &CoreLoad, elapsed: Option<Duration>) -> Option<f64> {
         let is_warm = total.busy + total.waited >= WARM;
         match elapsed {
@@ -310,7 +317,7 @@ impl Driver {
         self.gauge.available
     }
 
-    /// Tries what the balancer suggests, and tells it the result.
+    /// Attempts the balancer's decision and reports the result back to it.
     async fn follow(&mut self, mut decision: Decision) {
         let is_outdated = self.update_large_slots().await;
         let needed = self.balancer.large_slots().iter().map(|(_, core)| core + 1).max().unwrap_or(0);
@@ -329,7 +336,7 @@ impl Driver {
         self.balancer.moved(self.now_ms(), has_moved);
     }
 
-    /// Whether they have changed.
+    /// Refreshes the list of large slots. Returns whether it changed.
     async fn update_large_slots(&mut self) -> bool {
         let large = find_large_slots(&self.core).await;
         let has_changed = large != self.balancer.large_slots();
@@ -338,14 +345,14 @@ impl Driver {
         has_changed
     }
 
-    /// Whether all slots have moved.
+    /// Moves slots as decided. Returns whether all of them moved.
     async fn carry_out(&self, decision: Decision, need: Need) -> bool {
         let outcome = move_slots(&self.core, &decision.slots, need).await;
         self.record(decision, &outcome);
         outcome.is_ok()
     }
 
-    /// Updates the number of active cores, INFO and the log.
+    /// Updates the active shard count, INFO and the log.
     fn record(&self, Decision { active, reason, .. }: Decision, outcome: &Outcome) {
         let before = self.shared.active_shards();
         let text = match outcome {
@@ -359,7 +366,7 @@ impl Driver {
         self.report(text, outcome.is_ok());
     }
 
-    /// What is put off again and again is in the log once.
+    /// Records an outcome for INFO and the log. A repeated postponement is logged only once.
     fn report(&self, text: String, is_done: bool) {
         self.core.with(|shard, _| {
             let info = &mut shard.balancing.info;
@@ -371,7 +378,7 @@ impl Driver {
         });
     }
 
-    /// Evens out the numbers of connections, so that the next sample shows what the new number of cores can do.
+    /// Evens out connection counts, so that the next sample reflects the new number of shards.
     async fn spread_connections(&self) {
         for _ in 0..SPREAD_STEPS {
             self.move_connections(0, vec![0.0; self.shared.active_shards()]).await;
@@ -379,7 +386,7 @@ impl Driver {
         }
     }
 
-    /// Keeps new connections from the core that isolates a disturbing slot. Returns that core.
+    /// Steers new connections away from the shard that isolates a disturbing slot. Returns that shard.
     fn avoid_disturbed_core(&self) -> Option<usize> {
         let slots = self.core.with(|shard, _| shard.slots.clone());
         let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
@@ -388,28 +395,28 @@ impl Driver {
         avoided
     }
 
-    /// Lets the cores from `first` on give connections away. One that is avoided counts as saturated.
+    /// Lets the shards from index `first` upward hand off connections. An avoided shard counts as saturated.
     async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
         if let Some(busy) = self.avoid_disturbed_core().and_then(|core| busy.get_mut(core)) {
             *busy = 1.0;
         }
         let busy: Arc<[f64]> = busy.into();
         let has_clients = |id: &usize| self.shared.of(*id).clients.load(Ordering::Relaxed) > 0;
-        let tell = |id| {
+        let request = |id| {
             let busy = busy.clone();
             ask(&self.core, id, move |shard, io| shard.balance_connections(io, &busy))
         };
-        for told in (first..self.shards()).filter(has_clients).map(tell).collect::<Vec<_>>() {
-            told.await;
+        for answer_pending in (first..self.shards()).filter(has_clients).map(request).collect::<Vec<_>>() {
+            answer_pending.await;
         }
     }
 
     async fn shuffle(&self) {
         self.avoid_disturbed_core();
         let active = self.shared.active_shards();
-        let any_core = || random_u64() as usize % active;
-        let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_core()));
-        let slots = SlotMap::even_over(1 + any_core(), self.shards()).pinning(pins);
+        let any_shard = || random_u64() as usize % active;
+        let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_shard()));
+        let slots = SlotMap::even_over(1 + any_shard(), self.shards()).pinning(pins);
         self.carry_out(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
         on_all(&self.core, |shard, io| shard.shuffle_connections(io)).await;
     }

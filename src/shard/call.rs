@@ -1,4 +1,4 @@
-//! A data command that is about to run, and how it finds its core.
+//! A data command that is about to run, and how it is routed to a shard.
 
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::{Command, Ctx, Flags, Outcome, keys};
@@ -16,21 +16,21 @@ pub(super) struct Call {
     pub proto: Proto,
     /// Whether it counts as an access to its keys.
     pub touches: bool,
-    /// Whether the keys it reads are to be remembered.
+    /// Whether the keys it reads are recorded for CLIENT TRACKING.
     pub tracks: bool,
     /// Whether it comes from this node's primary.
     pub applied: bool,
     pub routing: Routing,
-    /// Of its single key, if that was computed already.
+    /// The hash of its single key, if already computed.
     pub hash: Option<KeyHash>,
-    /// Keys of other cores are at hand.
+    /// Whether keys borrowed from other shards are available.
     pub visiting: bool,
-    /// Whether it may wait for a key.
+    /// Whether it may block on a key.
     pub blocks: bool,
 }
 
 impl Call {
-    /// A client's command on keys of this core, in its selected database; it does not wait for any.
+    /// Creates a non-blocking call on this shard's keys, in the client's selected database.
     #[inline]
     pub fn of(client: &Client, id: CommandId, handler: DataHandler, touches: bool) -> Call {
         Call {
@@ -51,21 +51,21 @@ impl Call {
 
 pub(super) type DataHandler = fn(&mut Ctx<'_>, &Args<'_>) -> Outcome;
 
-/// How a command finds its core.
+/// How a command is routed to a shard.
 #[derive(Clone, Copy, Debug)]
 pub enum Route {
-    /// It names no keys: any core will do.
+    /// No keys: any shard can run it.
     Keyless,
-    /// Its one key is this argument.
+    /// A single key, at this argument index.
     One(u8),
-    /// Its keys are to be looked for.
+    /// The keys must be extracted from the arguments.
     Many,
-    /// The same, and it may wait for them.
+    /// The keys must be extracted from the arguments, and the command may block on them.
     Blocking,
 }
 
 impl Route {
-    /// The route of every command, by id.
+    /// Returns the route of every command, indexed by id.
     pub fn table(commands: &Commands) -> Vec<Route> {
         (0..commands.count()).map(|id| Route::of(commands.get(CommandId(id as u16)))).collect()
     }

@@ -1,12 +1,13 @@
-//! Changes of the configuration: made on the first shard, one after the other in the order of arrival.
-//! Changed certificates and keys are reloaded here, too.
+//! Configuration changes (CONFIG SET, CONFIG REWRITE, TLS certificate reloads), applied one at a time on the first
+//! shard in arrival order.
 //!
-//! Guarantees
-//! - all executors have the same configuration whenever no change is under way
-//! - a change starts from what the one before has left, and is over when every executor has taken it over
-//! - a change that fails leaves everything as it was
+//! Invariants
+//! - All executors have the same configuration whenever no change is in progress.
+//! - A change starts from the result of the previous one, and completes when every executor has applied it.
+//! - A failed change has no effect.
 //!
-//! A change waits for no key: what holds keys may wait for it. What it means for a core, `Shard::set_config` does.
+//! A change never waits for a key, so a task that holds keys may wait for a change. `Shard::set_config` applies a
+//! change to one shard.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -32,17 +33,18 @@ use crate::runtime::{Core, files};
 
 const ENDING: &str = "ERR server is shutting down";
 
-/// Who changes the configuration, and who waits to. Each is a client's command or a change of role, so their number is bounded.
+/// A FIFO lock that serialises configuration changes. Each waiter is a client command or a role change, so their number
+/// is bounded.
 #[derive(Default)]
 pub struct Turns {
     taken: bool,
     waiting: VecDeque<Sender<()>>,
-    /// When the files of TLS were last checked for changes; `u64::MAX` during a check.
+    /// When the TLS files were last checked for changes; `u64::MAX` during a check.
     tls_checked_ms: u64,
 }
 
 impl Turns {
-    /// Takes the turn, or gives what tells when it has come.
+    /// Acquires the lock, or returns a receiver that resolves once the caller holds it.
     fn take(&mut self, tasks: &Tasks) -> Option<Receiver<()>> {
         if !std::mem::replace(&mut self.taken, true) {
             return None;
@@ -60,7 +62,7 @@ impl Turns {
     }
 }
 
-/// Does `work` on the first shard while nobody else changes the configuration. `None` only when the process ends before.
+/// Runs `work` on the first shard under the configuration lock. Returns `None` only if the process exits first.
 pub(super) async fn in_turn<R, W>(
     core: &Rc<Core<Shard>>,
     work: impl FnOnce(Rc<Core<Shard>>) -> W + Send + 'static,
@@ -80,7 +82,7 @@ where
     ask_task(core, 0, task).await
 }
 
-/// CONFIG SET of all pairs or none. The error is the error reply.
+/// Runs CONFIG SET, applying all pairs or none. On failure, returns the error reply.
 pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin: Origin) -> Result<(), String> {
     let set = in_turn(core, move |core| async move {
         let current = core.with(|shard, _| shard.config.clone());
@@ -90,7 +92,7 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
             let shards = core.with(|shard, _| shard.newcomers.as_ref().map_or(shard.shards(), Newcomers::shards));
             files::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
         }
-        // Also where the value is the same: the files may have been replaced.
+        // Reload even if the value is unchanged: the files may have been replaced.
         let mut named = pairs.iter().filter_map(|(name, _)| table::find(&String::from_utf8_lossy(name)));
         if let Some(directive) = named.find(|directive| directive.feature == Feature::Tls) {
             new.tls = load_tls(&core, Arc::new(new.clone())).await.map_err(|reason| {
@@ -117,12 +119,12 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
                 failure(name, "Unable to turn on AOF. Check server logs.")
             })?;
         }
-        // Late, as keys may be evicted for their memory.
+        // Done late, because the new shards' memory may cause evictions.
         let newcomers = match is_changed("shards") {
             true => growth::start(&core, &new).await.map_err(|reason| failure("shards", &reason))?,
             false => None,
         };
-        // Also where it is the same: the folder may have been replaced.
+        // Change directory even if the value is unchanged: the directory may have been replaced.
         if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"dir")) {
             std::env::set_current_dir(&new.dir).map_err(|error| failure("dir", &error.to_string()))?;
         }
@@ -148,7 +150,7 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
     set.await.unwrap_or_else(|| Err(ENDING.to_owned()))
 }
 
-/// Lets shards that have joined listen where the configuration says. The error is for the operator.
+/// Opens the configured listeners for newly added shards. The error text is meant for the operator.
 pub(super) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Result<(), String> {
     let completed = in_turn(core, |core| async move {
         let config = core.with(|shard, _| shard.config.clone());
@@ -159,18 +161,18 @@ pub(super) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Result<(), Str
     completed.await.unwrap_or_else(|| Err(ENDING.to_owned()))
 }
 
-/// Notes whom the node follows.
+/// Records the node's primary in the configuration.
 pub async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>) {
     let noted = in_turn(core, move |core| async move {
         let mut new = core.with(|shard, _| Config::clone(&shard.config));
         new.replicaof = primary;
         spread(&core, new).await;
     });
-    // `None`: the process ends.
+    // `None` means that the process is exiting.
     let _ = noted.await;
 }
 
-/// CONFIG REWRITE. The error is the error reply.
+/// Runs CONFIG REWRITE. On failure, returns the error reply.
 pub async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
     let written = in_turn(core, |core| async move {
         let current = core.with(|shard, _| with_users(shard));
@@ -179,11 +181,11 @@ pub async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
     written.await.unwrap_or_else(|| Err(ENDING.to_owned()))
 }
 
-/// The configuration as it is to be rewritten: with the users as they are now.
+/// Returns the configuration to write to the file, including the current ACL users.
 pub(super) fn with_users(shard: &Shard) -> Config {
     let mut config = Config::clone(&shard.config);
     config.rewritten_users = Some(acl::file::directives(&shard.access.users, &config));
-    // In a cluster, the node table says whom the node follows.
+    // In a cluster, the node table records the primary.
     config.replicaof.take_if(|_| config.cluster_enabled);
     config
 }
@@ -207,7 +209,8 @@ impl Shard {
     }
 }
 
-/// Takes over certificates and keys if they have changed. They are read outside the turn, so that a slow disk delays no failover.
+/// Reloads certificates and keys if they have changed. They are read outside the configuration lock, so that a slow
+/// disk cannot delay a failover.
 async fn reload_tls(core: &Rc<Core<Shard>>) {
     let before = core.with(|shard, _| shard.config.clone());
     let loaded = match load_tls(core, before.clone()).await {
@@ -219,18 +222,18 @@ async fn reload_tls(core: &Rc<Core<Shard>>) {
     }
     let taken = in_turn(core, move |core| async move {
         let mut new = core.with(|shard, _| Config::clone(&shard.config));
-        // Otherwise CONFIG SET has loaded them meanwhile.
+        // Otherwise CONFIG SET has loaded them in the meantime.
         if new.tls == before.tls {
             new.tls = loaded;
             spread(&core, new).await;
             info!("TLS certificates reloaded.");
         }
     });
-    // `None`: the process ends.
+    // `None` means that the process is exiting.
     let _ = taken.await;
 }
 
-/// [`Config::load_tls`] on a thread of its own: files and passphrases take their time.
+/// Runs [`Config::load_tls`] on a separate thread, because reading files and decrypting keys can be slow.
 async fn load_tls(core: &Core<Shard>, config: Arc<Config>) -> Result<Option<tls::Context>, String> {
     let loading = thread::Builder::new().name("tls-load".into()).spawn(move || config.load_tls());
     let loading = loading.map_err(|error| format!("Failed to start a thread: {error}"))?;
@@ -255,16 +258,16 @@ fn warn_of_lower_limit(new: &Config) {
     }
 }
 
-/// Gives every executor a configuration.
+/// Sends a configuration to every executor and waits until all have applied it.
 pub(super) async fn spread(core: &Rc<Core<Shard>>, new: Config) {
     let config = Arc::new(new);
-    let of_replication = config.clone();
-    let taken = ask_replication(core, |answer| Control::Configure { config: of_replication, answer });
+    let for_control = config.clone();
+    let taken = ask_replication(core, |answer| Control::Configure { config: for_control, answer });
     on_all(core, move |shard, _| shard.set_config(config.clone())).await;
     taken.await;
 }
 
-/// Opens what the node is to listen on by `new` and does not yet. Nothing changes for clients before [`listen_instead`].
+/// Opens the listeners that `new` adds. Clients see no change until [`replace_listeners`].
 async fn open(core: &Rc<Core<Shard>>, new: &Config, argument: &str, reason: &str) -> Result<NewListeners, String> {
     let held = on_all(core, |_, io| listeners::held(io)).await;
     listeners::reopen(new, &held).map_err(|error| {
@@ -273,7 +276,7 @@ async fn open(core: &Rc<Core<Shard>>, new: &Config, argument: &str, reason: &str
     })
 }
 
-/// Each core accepts at its new listeners, and no longer at those that are not wanted. Connections stay.
+/// Makes each shard accept on its new listeners and close the unwanted ones. Existing connections stay open.
 async fn listen_instead(core: &Rc<Core<Shard>>, new: NewListeners) {
     let NewListeners { opened, wanted } = new;
     let wanted = Arc::new(wanted);

@@ -1,6 +1,6 @@
-//! The way of a command from bytes to reply, top down: parse, look up, check, route, run, book.
+//! Command dispatch, from received bytes to reply: parse, look up, check, route, run, record statistics.
 //!
-//! What it meets only while something rare is on is in `gates.rs`; its way to another core and back in `remote.rs`.
+//! Checks that apply only in rare states are in `gates.rs`. Execution on another shard is in `remote.rs`.
 
 use super::call::{Call, Route};
 use super::limits::{COMMANDS_A_TURN, MAX_STRING_BYTES, OUTPUT_A_TURN_BYTES};
@@ -23,53 +23,53 @@ use crate::tracking::Reader;
 
 /// Why parsing stopped.
 enum Stop {
-    /// What is left is not a whole command, or may not run yet.
+    /// The remaining input is an incomplete command, or may not run yet.
     Rest,
-    /// A large value begins behind that many bytes of the rest.
+    /// A large value begins `header` bytes into the remaining input.
     Large { header: usize },
 }
 
-/// Where a client's turn ends.
+/// The limits that end a client's turn.
 #[derive(Clone, Copy)]
 struct Turn {
-    /// Of [`Client::written_bytes`].
+    /// The value of [`Client::written_bytes`] beyond which the turn ends.
     enough_bytes: usize,
-    /// In clock ticks; `u64::MAX` for a light client.
+    /// Deadline in clock ticks; `u64::MAX` for a light client.
     slice_end: u64,
 }
 
-/// What became of a command.
+/// The result of dispatching a command.
 pub(super) enum Step {
     Done,
-    /// It waits for EXEC.
+    /// Queued until EXEC.
     Queued,
-    /// It has to wait; it is to be executed again from the start later.
+    /// Cannot run yet, and will be dispatched again from the start.
     Wait,
 }
 
-/// The keys of a command, as far as routing cares.
+/// Where a command's keys are, for routing.
 enum Location {
-    /// Here, or without keys.
+    /// On this shard, or the command has no keys.
     Here,
     There(usize),
-    /// On several cores.
+    /// On several shards.
     Many,
-    /// Here, and the command may wait for them.
+    /// On this shard, and the command may block on them.
     Blocks,
-    /// Wherever its elements say.
+    /// Determined by the data: SORT with BY or GET patterns.
     Elsewhere,
 }
 
-/// What dispatch keeps at hand.
+/// Per-shard dispatch state.
 pub(super) struct Dispatch {
-    /// How each command finds its core, by id.
+    /// The route of each command, indexed by id.
     routes: Vec<Route>,
     pub exec_id: CommandId,
-    /// What one reply may take, of `client-output-buffer-limit`.
+    /// Maximum size of one reply, from `client-output-buffer-limit`.
     pub most_reply_bytes: usize,
-    /// What was read ahead of the connection at work; kept for its memory.
+    /// Reusable buffer for commands parsed ahead.
     lookahead: Option<Box<Lookahead>>,
-    /// When the log said last that a connection speaks HTTP.
+    /// When the warning about HTTP requests was last logged.
     pub http_logged_ms: u64,
 }
 
@@ -97,14 +97,15 @@ impl Dispatch {
 const DEBUG_NOT_ALLOWED: Error = Error::text(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
 );
-/// A message may follow messages that other cores still deliver, as no core is sent a later one before an earlier one.
+/// Returns whether this is a publish that can skip the barrier. It may follow publishes still in flight, since each
+/// shard receives them in order.
 fn overtakes_none(client: &Client, command: &Command) -> bool {
     matches!(command.handler, Handler::Server(Server::Publish | Server::Spublish))
         && !client.output.replies.await_data()
 }
 
 impl Shard {
-    /// Takes bytes of a client and executes what they complete.
+    /// Takes a client's input and executes the commands that it completes.
     pub(super) fn receive(&mut self, io: &mut ShardIo, connection: &mut Connection, data: &[u8]) {
         let mut data = data;
         if connection.client.paused_by.has(PauseReason::ENDING) {
@@ -133,7 +134,7 @@ impl Shard {
             connection.input.bytes.append(data);
             self.run_buffered(io, connection)
         };
-        // A large value has begun: what follows its header belongs to it.
+        // A large value has begun: the bytes after its header belong to it.
         while let Stop::Large { header } = stop
             && let Some(large) = connection.input.parser.large()
         {
@@ -151,7 +152,8 @@ impl Shard {
         stop
     }
 
-    /// Executes the commands in `bytes` and charges the client for their time; how many bytes they took.
+    /// Executes the commands in `bytes` and charges the client for their time. Returns the bytes consumed and why
+    /// parsing stopped.
     fn run_turn(&mut self, io: &mut ShardIo, connection: &mut Connection, bytes: &[u8]) -> (usize, Stop) {
         self.metrics.begin_command();
         let client = &mut connection.client;
@@ -232,7 +234,8 @@ impl Shard {
         (at, Stop::Rest)
     }
 
-    /// Reads several commands ahead and executes them until the turn ends: how many bytes and commands that were.
+    /// Parses several commands ahead and executes them until the turn ends. Returns the number of bytes and commands
+    /// consumed.
     fn run_ahead(
         &mut self,
         io: &mut ShardIo,
@@ -262,9 +265,9 @@ impl Shard {
         (length, count)
     }
 
-    /// Lets others have a turn after so many commands of one client, or when `enough` is written for it.
+    /// Ends the client's turn once it has run `COMMANDS_A_TURN` commands or its output has passed `enough`.
     fn end_turn(&mut self, client: &mut Client, commands: usize, enough: usize) {
-        // Those of this core wait behind another one's.
+        // Local replies also queue up after a pending reply from another shard.
         client.limit_replies();
         if (commands >= COMMANDS_A_TURN || client.written_bytes() > enough) && !client.paused_by.any() {
             client.paused_by.add(PauseReason::TURN);
@@ -274,7 +277,7 @@ impl Shard {
 
     fn request_limits(&self, client: &Client) -> Limits {
         Limits {
-            // What the primary has accepted is taken.
+            // Accept any length that the primary has accepted.
             max_bulk_bytes: if client.session.modes.applies { MAX_STRING_BYTES } else { self.config.max_bulk_bytes() },
             max_inline_bytes: self.config.proto_inline_max_size as usize,
             authenticated: client.session.is_authenticated(),
@@ -313,7 +316,7 @@ impl Shard {
                     self.metrics.stats.record_rejected(id.index());
                 }
                 self.end_caching(client, known);
-                // As Redis, which asks for a password only before a command that it knows.
+                // As in Redis, an unknown command is reported before a missing password.
                 self.refuse_command(io, client, known, &error);
                 return Step::Done;
             }
@@ -367,7 +370,7 @@ impl Shard {
                 self.execute_server(io, client, id, server, args);
                 Step::Done
             }
-            // Every container's bare name fails its arity.
+            // Unreachable in practice: a container without a subcommand fails the arity check.
             Handler::Container => self.reject(io, client, id, &Error::Syntax),
         }
     }
@@ -426,12 +429,12 @@ impl Shard {
                 self.metrics.stats.counters.coordinated_commands += u64::from(several_slots);
                 match (found, several) {
                     (Ok(()), true) => Location::Many,
-                    // It may not wait on another core than its client's.
+                    // A command may block only on its client's shard.
                     (Ok(()), false) if matches!(route, Route::Blocking) => match first.map_or(Location::Here, at) {
                         Location::There(_) => Location::Many,
                         _ => Location::Blocks,
                     },
-                    // Arguments that name no keys are the handler's to refuse.
+                    // If the keys cannot be extracted, the handler reports the error.
                     (Ok(()), false) | (Err(_), _) => first.map_or(Location::Here, at),
                 }
             }
@@ -444,7 +447,7 @@ impl Shard {
         self.book_run(client, call.id, args, &response);
     }
 
-    /// Runs a command on the client's core, and lets follow what follows from its changes.
+    /// Runs a command on the client's shard, then the key-change hooks.
     #[inline(always)]
     pub(super) fn run_here(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) -> Response {
         let response = if client.output.replies.is_empty() {
@@ -474,28 +477,28 @@ impl Shard {
     pub(super) fn run_handler(&mut self, call: &Call, args: &Args<'_>, out: &mut Out) -> Response {
         let Call { id, proto, applied, .. } = *call;
         let (start, bytes_before) = (out.end(), out.len());
-        // All of a block's replies are one.
-        let most_bytes =
+        // The replies of a block count as one reply.
+        let max_bytes =
             if self.data.log.is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.most_reply_bytes);
-        let looks = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
-        let refused = if looks { self.admit(call, args) } else { Ok(()) };
+        let needs_admission = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
+        let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
-        // For a replica's primary time stands still: also in what a reading command keeps in a value. A write of a client, where the replica takes any
-        // or a pause came too late for it, is as any other.
-        let rests = self.role().is_replica() || self.gates.paused;
-        let leaves_rest = rests && (applied || self.commands.get(id).flags.has(Flags::WRITE));
-        if leaves_rest {
+        // Keys never expire for commands from the primary, even for reads that cache state in a value. A client's
+        // write, on a writable replica or one that a pause came too late for, expires keys normally.
+        let expiry_suspended = self.role().is_replica() || self.gates.paused;
+        let overrides_expiry_mode = expiry_suspended && (applied || self.commands.get(id).flags.has(Flags::WRITE));
+        if overrides_expiry_mode {
             let mode = if applied { ExpiryMode::Ignored } else { ExpiryMode::Own };
             self.data.keyspace.set_expiry_mode(mode);
         }
         let (outcome, changed) = match refused {
             Ok(()) => {
                 let route = self.dispatch.route(id);
-                self.data.run(call, route, args, Writer::new(out, proto).up_to(most_bytes), self.now_ms)
+                self.data.run(call, route, args, Writer::new(out, proto).up_to(max_bytes), self.now_ms)
             }
             Err(error) => (Err(error), false),
         };
-        if leaves_rest {
+        if overrides_expiry_mode {
             if changed && !applied && self.role().is_replica() {
                 self.note_own_expiries(call, args);
             }
@@ -510,7 +513,7 @@ impl Shard {
             self.metrics.stats.record_error(error.message());
         }
         let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
-        let too_large = out.len() > most_bytes;
+        let too_large = out.len() > max_bytes;
         if too_large {
             out.truncate(start);
         }
@@ -519,7 +522,7 @@ impl Shard {
         Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, tells_of_unsaved }
     }
 
-    /// Books a command that has run on the client's core, and sees to its reply.
+    /// Records statistics for a command that ran on the client's shard, and schedules its reply for sending.
     #[inline(always)]
     pub(super) fn book_run(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>, response: &Response) {
         self.metrics.record(id, response);
@@ -537,7 +540,7 @@ impl Shard {
 
     // Replies
 
-    /// Writes a reply of a command that ran on the client's own core.
+    /// Writes the reply of a command that ran on the client's own shard. Returns false if the reply is an error.
     pub(super) fn reply(&mut self, client: &mut Client, write: impl FnOnce(&mut Writer<'_>) -> Outcome) -> bool {
         let proto = client.session.proto;
         let mut failure = None;
@@ -563,7 +566,7 @@ impl Shard {
     }
 }
 
-/// Whether a line is the beginning of an HTTP request with a body, or a header that each one has.
+/// Returns whether a line starts an HTTP POST request or is a `Host:` header.
 fn is_http(args: &Args<'_>) -> bool {
     args.is(0, "post") || args.is(0, "host:")
 }

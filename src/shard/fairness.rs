@@ -1,14 +1,15 @@
-//! Heavy clients ([`crate::session::usage`]) run in time slices, so that light ones do not wait behind their pipelines.
+//! Fair scheduling: heavy clients ([`crate::session::usage`]) run in time slices, so that light clients do not wait for
+//! their pipelines.
 //!
-//! All heavy work of a core shares one slice a tick: the input of its own clients, which waits in a run queue, and batches from other cores, which wait
-//! in [`super::held_back`].
+//! All heavy work on a shard shares one slice per tick. That covers the input of its own clients, which waits in a run
+//! queue, and batches from other shards, which wait in [`super::held_back`].
 //!
-//! Guarantees
-//! - heavy clients delay a light one's command by about one slice on each core that it passes; a command, block or script is never interrupted,
-//!   nor is the last turn of a broken connection
-//! - heavy work that waits has a slice at least every second tick, and a fifth to a half of a saturated core
-//! - while many heavy clients wait, their replies leave once in [`LONG_SLICE_NS`], however short the slices are
-//! - a client is in the run queue exactly while it has [`PauseReason::SLICE`]
+//! Invariants
+//! - Heavy clients delay a light client's command by about one slice on each shard that it visits. A command, block or
+//!   script is never interrupted, nor is the last turn of a broken connection.
+//! - Waiting heavy work gets a slice at least every second tick, and a fifth to a half of a saturated executor.
+//! - While many heavy clients wait, their replies are sent once per [`LONG_SLICE_NS`], however short the slices are.
+//! - A client is in the run queue exactly while it has [`PauseReason::SLICE`].
 
 use std::collections::VecDeque;
 
@@ -18,26 +19,28 @@ use crate::base::clock;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
 
-/// From this many waiting on, heavy work gets as much time as everything else on the core. Fewer get their part of that.
+/// Number of waiting heavy clients and batches at which they get as much time as all other work. Fewer get
+/// proportionally less.
 const HEAVY_FOR_EQUAL_TIME: u64 = 4;
 
 #[derive(Default)]
 pub struct Fairness {
     run_queue: VecDeque<SocketId>,
-    /// What the first in the run queue has used of its turn.
+    /// Time that the client at the head of the run queue has used of its turn.
     turn_ns: u64,
-    /// What is left of this tick's slice.
+    /// Time left in this tick's slice.
     slice_ns: u64,
     /// When the last slice ended, in clock ticks, if it left work waiting.
     waiting_since: Option<u64>,
-    /// When a light client was last served, and whether that was in this tick.
+    /// When a light client was last served. `has_served_light` says whether that was in this tick.
     light_seen_ms: u64,
     has_served_light: bool,
-    /// The last tick has skipped its slice.
+    /// Whether the last tick skipped its slice.
     has_skipped: bool,
     /// Alternates, so that neither kind of heavy work starves the other.
     batches_first: bool,
-    /// When the replies to heavy clients leave next at the latest, in clock ticks, and whether they stay in this tick.
+    /// Deadline, in clock ticks, for sending the replies of heavy clients. `gathers_replies` says whether they are held
+    /// in this tick.
     replies_due: u64,
     gathers_replies: bool,
 }
@@ -70,20 +73,20 @@ impl Fairness {
         !self.run_queue.is_empty()
     }
 
-    /// Whether this client's turn goes on in the next slice.
+    /// Returns whether this client runs first in the next slice.
     #[inline]
     pub fn is_next(&self, socket: SocketId) -> bool {
         self.run_queue.front() == Some(&socket)
     }
 
-    /// Whether this client's replies wait for those to other heavy ones. A peer that serves several connections would otherwise be woken for each,
-    /// which costs the sender a fifth of a slice.
+    /// Returns whether this client's replies are held to be sent with those of other heavy clients. A peer with several
+    /// connections would otherwise be woken for each, which costs the sender a fifth of a slice.
     #[inline]
     pub fn gathers_replies(&self, client: &Client) -> bool {
         self.gathers_replies && client.is_heavy()
     }
 
-    /// Makes a client wait for a slice. One whose turn it is keeps its place.
+    /// Makes a client wait for a slice. The client whose turn it is keeps its place.
     pub fn enqueue(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::SLICE);
         if !self.is_next(client.socket) {
@@ -91,7 +94,7 @@ impl Fairness {
         }
     }
 
-    /// For a client that is about to leave this core.
+    /// Removes a client that is about to leave this shard from the run queue.
     pub fn dequeue(&mut self, client: &mut Client) {
         if client.paused_by.has(PauseReason::SLICE) {
             client.paused_by.remove(PauseReason::SLICE);
@@ -104,7 +107,7 @@ impl Fairness {
 }
 
 impl Shard {
-    /// New input of a client that does not wait for anything.
+    /// Decides whether new input from an unpaused client runs now or waits for a slice.
     #[inline]
     pub(super) fn schedule_input(&mut self, client: &mut Client) {
         if !client.output.queued && client.output.replies.is_empty() {
@@ -127,15 +130,15 @@ impl Shard {
         self.fairness.has_queued() || self.batches.has_held_back()
     }
 
-    /// When heavy work that begins with the current command is to stop, in clock ticks.
+    /// Returns the deadline, in clock ticks, for heavy work that starts with the current command.
     pub(super) fn slice_end(&self) -> u64 {
         self.metrics.ticks_from_command(self.fairness.slice_ns)
     }
 
-    /// Gives the rest of the tick's slice to the heavy work that waits.
+    /// Gives the rest of the tick's slice to waiting heavy work.
     pub(super) fn run_heavy_work(&mut self, io: &mut ShardIo) {
         let fairness = &mut self.fairness;
-        // The replies to light clients leave first.
+        // Skip one slice so that replies to light clients are sent first.
         fairness.has_skipped = fairness.has_served_light && !fairness.has_skipped;
         if !fairness.has_skipped {
             let waiting = (fairness.run_queue.len() + self.batches.held_back_len()) as u64;
@@ -161,7 +164,8 @@ impl Shard {
         }
     }
 
-    /// Runs the input of a broken connection that only waits for a slice. A client may send commands and close without reading the replies.
+    /// Runs the input of a broken connection that was only waiting for a slice. A client may send commands and close
+    /// without reading the replies.
     #[cold]
     pub(super) fn run_last_turn(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.with_connection(socket, |shard, connection| {

@@ -1,7 +1,8 @@
-//! Work that concerns several cores: a coordinator task asks, the cores answer, the client gets one reply.
+//! Fan-out for commands that involve several shards: a coordinator task queries the shards and sends the client one
+//! reply.
 //!
-//! A question is a function that runs over there between two commands; its answer comes back as a message. Nothing is shared.
-//! This is the way of rare commands (INFO, CONFIG SET, FLUSHALL); commands over keys do not go through it.
+//! A question is a closure that runs on the target shard between two commands. Its answer comes back as a message, so
+//! nothing is shared. This path serves rare commands (INFO, CONFIG SET, FLUSHALL), not ordinary commands on keys.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -35,7 +36,7 @@ use crate::transaction::locks::{Claims, Mode};
 
 pub const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
 
-/// One command at work in a task, and the core it was sent to.
+/// A command running in a task, with the executor that received it.
 pub struct Call {
     pub core: Rc<Core<Shard>>,
     pub args: OwnedArgs,
@@ -43,27 +44,27 @@ pub struct Call {
     pub proto: Proto,
     /// Whether it counts as an access to its keys.
     pub touches: bool,
-    /// It comes from the primary's stream or from the node's files.
+    /// Whether it comes from the primary's stream or the node's files.
     pub applied: bool,
     pub routing: Routing,
     pub client_id: u64,
     pub socket: SocketId,
-    /// The client that has sent it, or the script that calls it.
+    /// The client that sent it, or whose script calls it.
     pub sender: Author,
-    /// It is part of a MULTI block, which holds all locks that it needs.
+    /// Whether it is part of a MULTI block, which already holds all the locks it needs.
     pub locked: bool,
-    /// What may forbid it once it has its locks. A block was looked at as a whole.
+    /// The traits to recheck once the command has its locks. A block is checked as a whole instead.
     traits: Traits,
-    /// It goes by which core has which slot.
+    /// Whether it depends on the slot map.
     is_routed: Cell<bool>,
-    /// The time for keys, if a script has called it.
+    /// The time used for key expiry, if a script called it.
     script_now_ms: Option<u64>,
-    /// What it propagates, if a script has called it.
+    /// The log block that it propagates into, if a script called it.
     pub(super) script_log: Cell<Option<LogBlock>>,
 }
 
 impl Call {
-    /// A command of a script that has the whole-node lock.
+    /// Creates a call for a script that holds the whole-node lock.
     pub(super) fn of_script(core: Rc<Core<Shard>>, args: &Args<'_>, from: usize, origin: Origin, now_ms: u64) -> Call {
         Call {
             core,
@@ -84,7 +85,8 @@ impl Call {
         }
     }
 
-    /// Evicts for the command, or refuses it, by `maxmemory`. For a block that was done as a whole.
+    /// Evicts for the command, or refuses it, according to `maxmemory`. Skipped in a block, which is checked as a
+    /// whole.
     pub fn make_room(&self, id: CommandId) -> Outcome {
         self.here(|shard, _| if shard.gates.memory_limit && !self.locked { shard.make_room(id) } else { Ok(()) })
     }
@@ -93,17 +95,17 @@ impl Call {
         self.args.args()
     }
 
-    /// Runs `f` on this core.
+    /// Runs `f` on this shard.
     pub fn here<R>(&self, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
         self.core.with(f)
     }
 
-    /// How many shards there are.
+    /// Returns the number of shards.
     pub fn shards(&self) -> usize {
         self.here(|shard, _| shard.shards())
     }
 
-    /// Which core has which slot: that holds until the call has ended.
+    /// Returns the slot map, which stays valid until the call ends.
     pub fn slots(&self) -> SlotMap {
         self.here(|shard, _| {
             shard.slot_moves.routed_calls += usize::from(!self.is_routed.replace(true));
@@ -122,7 +124,7 @@ impl Call {
             .await
     }
 
-    /// Runs `f` on every shard at once; the answers in the order of the shards.
+    /// Runs `f` on every shard concurrently. Returns the answers in shard order.
     pub async fn on_all<R: Send + 'static>(
         &self,
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
@@ -132,7 +134,7 @@ impl Call {
             .await
     }
 
-    /// The same while no client changes its core, so that `f` meets each exactly once.
+    /// Runs `f` on every shard with connection moves suspended, so that `f` sees each client exactly once.
     pub async fn on_all_clients<R: Send + 'static>(
         &self,
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
@@ -141,7 +143,7 @@ impl Call {
         self.on_all(f).await
     }
 
-    /// Runs `f` on one shard once it has that lock there, if the node's state then allows the command.
+    /// Runs `f` on one shard under the given locks, if the node's state still allows the command.
     pub async fn on_locked<R: Send + 'static>(
         &self,
         shard: usize,
@@ -162,12 +164,12 @@ impl Call {
         answer.await.ok_or(SHUTTING_DOWN)?
     }
 
-    /// Locks all keys of all cores, if the node's state then allows the command. What it returns is for [`Call::unlock`].
+    /// Locks all keys on all shards, if the node's state still allows the command. Pass the result to [`Call::unlock`].
     pub async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
         self.lock(|shard, io, sender| shard.lock_all(io, self.socket, mode, self.traits, sender)).await
     }
 
-    /// The same for some keys, exclusively. Their entries stay on their cores.
+    /// Locks the given keys exclusively, leaving their entries on their shards. Pass the result to [`Call::unlock`].
     pub async fn lock_keys(&self, keys: impl ExactSizeIterator<Item = &[u8]>) -> Result<Option<usize>, Error> {
         if keys.len() == 0 {
             return Ok(None);
@@ -197,19 +199,20 @@ impl Call {
         allowed.map(|()| lock)
     }
 
-    /// Ends what [`Call::lock_all`] or [`Call::lock_keys`] began.
+    /// Releases the locks taken by [`Call::lock_all`] or [`Call::lock_keys`].
     pub fn unlock(&self, lock: Option<usize>) {
         if let Some(transaction) = lock {
             self.here(|shard, io| shard.end_transaction(io, transaction));
         }
     }
 
-    /// What the reply may take, of `client-output-buffer-limit`.
+    /// Returns the maximum reply size, from `client-output-buffer-limit`.
     pub fn most_reply_bytes(&self) -> usize {
         self.here(|shard, _| shard.dispatch.most_reply_bytes)
     }
 
-    /// Ends a command whose reply would be larger than that, and its client, as a written one would.
+    /// Fails a command whose reply would exceed the output limit, and closes its client as if the reply had been
+    /// written.
     pub fn reply_too_large(&self) -> Error {
         self.here(|shard, _| {
             shard.with_connection(self.socket, |_, connection| {
@@ -220,7 +223,7 @@ impl Call {
         Error::text("ERR the reply is larger than client-output-buffer-limit allows")
     }
 
-    /// The reply `OK`.
+    /// Returns the reply `OK`.
     pub fn ok(&self) -> Result<Out, Error> {
         written(self.proto, |out| {
             out.ok();
@@ -228,7 +231,7 @@ impl Call {
         })
     }
 
-    /// An integer reply.
+    /// Returns an integer reply.
     pub fn int(&self, n: i64) -> Result<Out, Error> {
         written(self.proto, |out| {
             out.int(n);
@@ -237,7 +240,7 @@ impl Call {
     }
 }
 
-/// Asks one shard. `None` only when the process ends before it answers.
+/// Runs `f` on one shard and returns its result. Yields `None` only if the process exits first.
 pub fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static>(
     core: &Rc<Core<Shard>>,
     to: usize,
@@ -249,7 +252,7 @@ pub fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 
     })
 }
 
-/// Runs `f` on one shard, which gives the answer then or later.
+/// Runs `f` on one shard. `f` may answer immediately or later.
 fn question<R, F>(core: &Rc<Core<Shard>>, to: usize, f: F) -> impl Future<Output = Option<R>> + use<R, F>
 where
     R: Send + 'static,
@@ -269,7 +272,7 @@ where
     async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
 }
 
-/// Runs a task on one shard; what it returns. `None` only when the process ends before.
+/// Runs a task on one shard and returns its result. Yields `None` only if the process exits first.
 pub fn ask_task<R, W, F>(core: &Rc<Core<Shard>>, to: usize, work: F) -> impl Future<Output = Option<R>> + use<R, W, F>
 where
     R: Send + 'static,
@@ -285,7 +288,7 @@ where
     })
 }
 
-/// Asks the replication executor, which answers now or later. `None` when the process ends before.
+/// Queries the control executor, which may answer immediately or later. Yields `None` if the process exits first.
 pub fn ask_replication<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
     core: &Rc<Core<Shard>>,
     question: F,
@@ -299,7 +302,7 @@ pub fn ask_replication<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
     async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
 }
 
-/// Who waits for an answer of the replication executor.
+/// The handle for answering a question from a shard.
 pub struct Answer<R> {
     shard: usize,
     token: usize,
@@ -311,7 +314,7 @@ impl<R: Send + 'static> Answer<R> {
         io.post(self.shard, Message::Answer { token: self.token, value: Box::new(value) });
     }
 
-    /// The same from a shard, which may be the one that waits: no executor sends to itself.
+    /// Answers from a shard. If that shard asked the question, delivers directly, since no executor posts to itself.
     fn give(self, shard: &mut Shard, io: &mut ShardIo, value: R) {
         if self.shard == shard.id {
             shard.on_answer(self.token, Box::new(value));
@@ -321,7 +324,7 @@ impl<R: Send + 'static> Answer<R> {
     }
 }
 
-/// Asks every shard at once.
+/// Runs `f` on every shard concurrently. Returns the answers in shard order.
 pub async fn on_all<R: Send + 'static>(
     core: &Rc<Core<Shard>>,
     f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
@@ -336,14 +339,14 @@ pub async fn on_all<R: Send + 'static>(
 }
 
 impl Shard {
-    /// Whether a reply is more than may wait for a client. All of a block's replies are one.
+    /// Returns whether a reply exceeds the client's output limit. The replies of a block count as one reply.
     pub(super) fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
         let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
         reply.len() > self.dispatch.most_reply_bytes.saturating_sub(before)
     }
 
-    /// Runs what a call wants of this core. In a block, keys whose time has passed stay: the block may have written them and is not in the log yet, so
-    /// replicas would be told that they are gone before they are told of them.
+    /// Runs a call's closure on this shard. In a block, expired keys are hidden but not removed: the block may have
+    /// written them and is not logged yet, so replicas would see the removal before the write.
     fn run_for_call<R>(
         &mut self,
         io: &mut ShardIo,
@@ -363,7 +366,7 @@ impl Shard {
         result
     }
 
-    /// An answer to a question of this core.
+    /// Delivers the answer to one of this shard's questions.
     pub(super) fn on_answer(&mut self, token: usize, value: Box<dyn Any + Send>) {
         if let Some(question) = self.questions.try_remove(token) {
             question.send(value);
@@ -374,7 +377,7 @@ impl Shard {
         io.post(REPLICATION, Message::Control(Box::new(what)));
     }
 
-    /// Starts a task for a command. `work` writes the reply; until then nothing else of the client runs.
+    /// Starts a task for a command. `work` produces the reply, and the client is paused until then.
     pub(super) fn start_call<F>(
         &mut self,
         client: &mut Client,
@@ -385,9 +388,12 @@ impl Shard {
         F: Future<Output = Result<Out, Error>> + 'static,
     {
         let Some((core, tasks)) = self.executor() else {
-            return; // the executor is ending
+            return; // the executor is stopping
         };
-        debug_assert!(client.output.replies.is_empty(), "its reply would overtake those that other cores still owe");
+        debug_assert!(
+            client.output.replies.is_empty(),
+            "a task's reply would overtake pending replies from other shards"
+        );
         client.paused_by.add(PauseReason::TASK);
         self.slot_moves.calls += 1;
         let call = Rc::new(Call {
@@ -414,7 +420,7 @@ impl Shard {
         });
     }
 
-    /// Counts a command whose task is done; its duration in nanoseconds.
+    /// Records statistics for a command whose task has finished. Returns its duration in nanoseconds.
     pub(super) fn book_call(&mut self, call: &Call, id: CommandId, outcome: &Result<Out, Error>, started: u64) -> u64 {
         self.slot_moves.routed_calls -= usize::from(call.is_routed.get());
         let nanoseconds = self.metrics.nanoseconds_since(started);
@@ -426,7 +432,7 @@ impl Shard {
         nanoseconds
     }
 
-    /// The task of a command is done: its client gets the reply and goes on.
+    /// Writes the reply of a finished task and resumes its client.
     fn finish_call(&mut self, io: &mut ShardIo, call: &Call, id: CommandId, outcome: Result<Out, Error>, started: u64) {
         self.slot_moves.calls -= 1;
         let nanoseconds = self.book_call(call, id, &outcome, started);

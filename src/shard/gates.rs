@@ -1,6 +1,7 @@
-//! What a command meets only while something rare is on: pauses, monitors, a full memory, a client that is not logged in, in MULTI or muted.
+//! The slow path of dispatch, for rare states: pauses, monitors, full memory, and clients that are unauthenticated, in
+//! MULTI or muted.
 //!
-//! While all of it is off, a command pays one branch for [`Gates`] and one for its session's modes.
+//! While none of these applies, a command pays one branch for [`Gates`] and one for its session's modes.
 
 use tracing::warn;
 
@@ -24,28 +25,28 @@ const NOAUTH: Error = Error::text("NOAUTH Authentication required.");
 const ONLY_FOR_SUBSCRIBERS: &[u8] =
     b"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
 
-/// Things that rarely are on and cost each command one branch while all are off.
+/// Flags for rare states. While all are off, they cost each command one branch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gates {
     pub monitors: bool,
-    /// Clients of this core track keys.
+    /// Clients of this shard have tracking on.
     pub tracking: bool,
     pub paused: bool,
     /// `maxmemory` is set.
     pub memory_limit: bool,
-    /// Memory was found too far above `maxmemory`: commands that may need more wait.
+    /// Memory is too far above `maxmemory`, so commands that may allocate wait.
     pub full: bool,
-    /// Keys of this core are locked.
+    /// Some keys of this shard are locked.
     pub locks: bool,
     /// The node's role, or the state of its data, may forbid commands.
     pub guarded: bool,
-    /// The replication executor has so much to do that writers wait.
+    /// The control executor is lagging, so writers wait.
     pub behind: bool,
-    /// Slots are about to change their core: new commands wait.
+    /// Slots are about to move between shards, so new commands wait.
     pub moving: bool,
     /// `cluster-enabled`: commands may be for another node.
     pub cluster: bool,
-    /// Replies wait for the disk. No reason for a command to.
+    /// Replies wait for fsync. Commands do not.
     pub unsaved: bool,
 }
 
@@ -55,7 +56,7 @@ impl Gates {
         self.cluster | self.any_rare()
     }
 
-    /// Cluster mode has a fast path of its own.
+    /// Returns whether any gate other than `cluster` is on. Cluster mode has its own fast path.
     #[inline]
     pub(super) fn any_rare(self) -> bool {
         self.monitors
@@ -71,7 +72,7 @@ impl Gates {
 }
 
 impl Shard {
-    /// Derives the gates from what is on.
+    /// Recomputes the gates from the shard's state.
     pub fn set_gates(&mut self) {
         self.gates = Gates {
             monitors: self.monitors.any(),
@@ -90,7 +91,7 @@ impl Shard {
         self.data.keyspace.changes.record(watches);
     }
 
-    /// As [`Shard::execute_command`], with what is looked at only while some rare thing is on.
+    /// Runs [`Shard::execute_command`] with the extra checks for the gates that are on.
     #[cold]
     pub(super) fn execute_gated(
         &mut self,
@@ -108,7 +109,7 @@ impl Shard {
         let Gates { guarded, paused, behind, full, .. } = self.gates;
         let traits =
             if guarded | paused | behind | full { self.traits(client, id, command, args) } else { Traits::default() };
-        // A script without flags does not say beforehand whether it writes.
+        // A script without flags does not declare whether it writes.
         let may_write = command.group == Group::Scripting && traits.propagate();
         if self.gates.guarded
             && client.about.follows_redirects
@@ -139,8 +140,8 @@ impl Shard {
         if client.tracking.is_some() && matches!(step, Step::Done) {
             self.after_command(client, id);
         }
-        // As in Redis, what ran is shown: a SELECT with the database it switched to.
-        // EXEC comes behind the commands of its block, whenever that has run.
+        // As in Redis, MONITOR shows a command after it ran, so SELECT appears with the new database. EXEC appears
+        // after the commands of its block.
         let shown = monitor::is_shown(command.flags)
             && !(id == self.dispatch.exec_id && client.paused_by.has(PauseReason::TRANSACTION));
         if self.gates.monitors && shown && matches!(step, Step::Done) {
@@ -149,7 +150,7 @@ impl Shard {
         step
     }
 
-    /// What a client in some mode may not simply execute. `None`: it may.
+    /// Intercepts a command because of the client's mode, such as MULTI. Returns `None` if it should run normally.
     #[cold]
     pub(super) fn execute_in_mode(
         &mut self,
@@ -177,7 +178,7 @@ impl Shard {
         None
     }
 
-    /// CLIENT REPLY OFF or SKIP: executes a command and drops its reply.
+    /// Executes a command and drops its reply, for CLIENT REPLY OFF or SKIP.
     #[cold]
     pub(super) fn execute_muted(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>) -> Step {
         let start = client.reply_start();
@@ -187,7 +188,7 @@ impl Shard {
         }
         client.output.muted = true;
         let step = self.execute_answered(io, client, args, Known::default());
-        // CLIENT REPLY ON answers, and so does RESET if replies were off.
+        // CLIENT REPLY ON does reply, and so does RESET if replies were off.
         if client.output.muted {
             client.drop_reply(start);
             client.output.muted =
@@ -200,7 +201,7 @@ impl Shard {
         step
     }
 
-    /// Whether a client that has not authenticated, is restricted or is a subscriber may use a command.
+    /// Checks that an unauthenticated, restricted or subscribed client may use a command.
     #[inline(never)]
     pub(super) fn may_run(
         &mut self,
@@ -221,7 +222,8 @@ impl Shard {
         Ok(())
     }
 
-    /// A web page may make its reader's browser send a request here, with commands in its body: none of them runs.
+    /// Ends a connection that sent HTTP. A web page can make a browser send a request with commands in its body, and
+    /// none of them may run.
     #[cold]
     pub(super) fn abort_http(&mut self, client: &mut Client) {
         if self.now_ms.saturating_sub(self.dispatch.http_logged_ms) >= HTTP_LOG_INTERVAL_MS {
@@ -243,7 +245,7 @@ impl Shard {
         Step::Done
     }
 
-    /// Answers a command that was refused. In a MULTI block that is the end of the block; a refused EXEC says so.
+    /// Replies to a refused command. Inside MULTI this fails the block, and a refused EXEC discards it.
     pub(super) fn refuse_command(
         &mut self,
         io: &mut ShardIo,
@@ -264,14 +266,14 @@ impl Shard {
         self.reply_error(client, error);
     }
 
-    /// Whether a command may run now, which may be long after it was sent.
+    /// Checks that a command may run now, which can be long after it was sent.
     pub(super) fn admit(&mut self, call: &Call, args: &Args<'_>) -> Outcome {
         let Call { id, applied, .. } = *call;
         if self.gates.cluster {
             self.check_call(call, args)?;
         }
-        // A block was looked at as a whole, and room was made before it, as in Redis; what it writes down may be ordered behind what
-        // other clients do meanwhile to keys that it does not name.
+        // As in Redis, a block is checked, and room is made for it, as a whole beforehand. Its log entries may be
+        // ordered after other clients' concurrent writes to keys that it does not name.
         if self.data.log.is_in_block() {
             return Ok(());
         }
@@ -282,7 +284,7 @@ impl Shard {
     }
 }
 
-/// What is not queued in a MULTI block.
+/// Returns whether a command runs immediately inside MULTI instead of being queued.
 fn ends_or_spares_block(command: &Command) -> bool {
     use crate::commands::Server::{Discard, Exec, Quit, Reset};
     matches!(command.handler, Handler::Server(Discard | Exec | Quit | Reset))

@@ -1,13 +1,15 @@
-//! Shards that are added while the node serves (`CONFIG SET shards`).
+//! Adds shards to a running node (`CONFIG SET shards`).
 //!
-//! The main thread starts their executors, which then wait. They join while the node stands still as for a move of slots, and no call is under way:
-//! first the replication executor takes its links to them, then every shard. They have no slots until the balancer gives them some.
+//! The main thread starts the new executors, which then wait. They join while the node is quiesced as for a slot move,
+//! with no call in progress. The control executor links to them first, then every shard. They own no slots until the
+//! balancer assigns some.
 //!
 //! Invariants
-//! - a new shard has all that is the same on every core: what was sent to all before it joined is in its [`NodeState`], and what is sent later waits in
-//!   its mailboxes until it has taken that. An order of the replication executor may be in both, so each must bear being repeated
-//! - what a shard has announced of its own clients it announces to the new ones when it takes its links
-//! - executors that never join end when their [`Newcomers`] are dropped
+//! - A new shard has all node-wide state. Anything broadcast before it joined is in its [`NodeState`], and later
+//!   messages wait in its mailboxes until it has applied that. An order from the control executor may be in both, so
+//!   orders must be idempotent.
+//! - When a shard links to the new shards, it repeats its announcements about its own clients to them.
+//! - Executors that never join exit when their [`PendingShards`] value is dropped.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,36 +32,36 @@ use crate::tracking::Mode;
 
 const ENDING: &str = "the server is shutting down";
 
-/// What the main thread is asked for.
+/// A request to the main thread.
 pub enum Request {
-    /// To start the shards that this configuration has beyond the members, if any. The error is for the operator.
+    /// Start the shards that this configuration adds to `members`, if any. The error text is meant for the operator.
     Start { config: Arc<Config>, members: Members<Message>, reply: mpsc::Sender<Result<Option<Newcomers>, String>> },
-    /// To wait for these, too, when the process ends.
+    /// Also wait for these executors when the process exits.
     Joined(Executors),
-    /// To wait for all executors to end.
+    /// Wait for all executors to exit.
     End,
 }
 
-/// Executors that run, and wait to join the node.
+/// Running executors that wait to join the node.
 pub struct Newcomers {
     pub executors: Executors,
-    /// The links to them, for the replication executor and for each shard.
+    /// The control executor's links to the new shards. `shard_links` has those of each existing shard.
     pub replication_links: Links<Message>,
     pub shard_links: Vec<Links<Message>>,
-    /// Where each of them waits.
+    /// The channel on which each new shard waits for its initial state.
     pub admissions: Vec<mpsc::Sender<NodeState>>,
-    /// Where the replication executor is to run from then on, if executors are pinned.
+    /// The CPUs for the control executor after the change, if executors are pinned.
     pub replication_cpus: Option<Vec<usize>>,
 }
 
 impl Newcomers {
-    /// How many shards the node has with them.
+    /// Returns the node's shard count including the new shards.
     pub(super) fn shards(&self) -> usize {
         self.shard_links.len() + self.admissions.len()
     }
 }
 
-/// What is the same on every core, but for what is only there while something is under way.
+/// The state that is identical on every shard, excluding the transient state of operations in progress.
 pub struct NodeState {
     config: Arc<Config>,
     slots: SlotMap,
@@ -69,7 +71,7 @@ pub struct NodeState {
     logs_for_stream: bool,
     logs_for_export: bool,
     aborted_snapshot: Option<u64>,
-    /// The one hold that can begin while all keys are locked.
+    /// Whether writes are paused for shutdown, the only hold that can begin while all keys are locked.
     is_shutting_down: bool,
     topology: Arc<Topology>,
     importing: Option<SlotSet>,
@@ -78,7 +80,7 @@ pub struct NodeState {
     leaves_expired: bool,
 }
 
-/// Has the shards started that a configuration adds, if any.
+/// Asks the main thread to start the shards that a configuration adds, if any.
 pub(super) async fn start(core: &Core<Shard>, config: &Config) -> Result<Option<Newcomers>, String> {
     let (reply, started) = mpsc::channel();
     let config = Arc::new(config.clone());
@@ -93,14 +95,14 @@ pub(super) async fn start(core: &Core<Shard>, config: &Config) -> Result<Option<
     }
 }
 
-/// On the first shard, while the node stands still: those that wait become its shards.
+/// Adds the pending shards to the node. Runs on the first shard while the node is quiesced.
 pub(super) async fn admit(core: &Rc<Core<Shard>>) {
     let Some(newcomers) = core.with(|shard, _| shard.newcomers.take()) else { return };
     let slots = core.with(|shard, _| shard.slots.with_cores(newcomers.shards()));
     let Newcomers { executors, replication_links: links, shard_links, admissions, replication_cpus: cpus } = newcomers;
-    // Its answer comes behind all orders that it has given to the old shards only.
+    // The answer arrives after all orders that the control executor sent only to the old shards.
     ask_replication(core, |answer| Control::AddShards { links, slots: slots.copy(), cpus, answer }).await;
-    // They would not be told to stop.
+    // The new shards would miss the order to stop.
     if core.with(|shard, _| shard.shared.stopping.load(Ordering::SeqCst)) {
         return;
     }
@@ -108,10 +110,10 @@ pub(super) async fn admit(core: &Rc<Core<Shard>>) {
         let slots = slots.copy();
         ask(core, id, move |shard, io| shard.add_shards(io, links, slots))
     };
-    // This shard takes its links at once, and nothing runs between that and the copy of its state.
+    // This shard adds its links immediately, and nothing runs between that and the copy of its state.
     let linked: Vec<_> = shard_links.into_iter().enumerate().map(link).collect();
     core.with(|shard, _| {
-        // Their receivers wait for this, and the main thread's lives as long as this executor.
+        // These sends cannot fail: the new shards are waiting, and the main thread's receiver outlives this executor.
         admissions.iter().for_each(|admission| drop(admission.send(shard.node_state())));
         drop(shard.shared.starter.send(Request::Joined(executors)));
     });
@@ -120,7 +122,8 @@ pub(super) async fn admit(core: &Rc<Core<Shard>>) {
     }
 }
 
-/// On a new shard, before its first tick: blocks until it is admitted, and starts its tasks. False if it never will be.
+/// Blocks a new shard until it is admitted, then starts its tasks. Runs before its first tick. Returns false if it will
+/// never be admitted.
 pub fn join(core: &Rc<Core<Shard>>, admission: &mpsc::Receiver<NodeState>) -> bool {
     let Ok(state) = admission.recv() else { return false };
     super::start(core);

@@ -1,13 +1,14 @@
-//! Commands of other cores that have come and may not run yet, as what follows from them could not leave this core, or as they wait for a time slice.
+//! Queues for commands from other shards that cannot run yet, because of backpressure or because they wait for a time
+//! slice.
 //!
-//! Invariant: commands of one core run in the order in which they came. So while any wait, whatever comes of that core behind them waits too, single
-//! commands and MULTI blocks alike. Those of other cores go past them. The one exception: a light batch overtakes a queue of only heavy ones, which
-//! are of other clients.
+//! Invariants
+//! - Commands from one shard run in arrival order. While any of them wait, that shard's later commands and MULTI blocks
+//!   wait too; other shards' commands pass them.
+//! - As the only exception, a light batch overtakes a queue of only heavy batches, which belong to other clients.
+//! - The commands of a client that is not reading its replies wait separately ([`Unread`]).
 //!
-//! The commands of one client wait apart while it does not read what it was answered ([`Unread`]).
-//!
-//! Nothing has to wait here that comes when everything before it has been answered: check-outs, tasks' questions, and what the virtual client runs.
-//! Bounded by what those who wait for the answers may have under way.
+//! Check-outs, task questions and the virtual client's commands never wait here, because they arrive only after
+//! everything before them was answered. The queues are bounded by the senders' limits on requests in flight.
 
 use std::collections::VecDeque;
 
@@ -19,19 +20,19 @@ use crate::session::batch::{Batch, Request};
 
 #[derive(Default)]
 pub struct HeldBack {
-    /// One for each core with something here: the one whose turn is next first.
+    /// One queue per shard with waiting batches, in round-robin order.
     queues: VecDeque<Queue>,
-    /// An empty one, kept for its memory.
+    /// An empty queue, kept to reuse its allocation.
     spare: VecDeque<Box<Batch>>,
 }
 
-/// The batches of one core.
+/// The waiting batches from one shard.
 pub struct Queue {
     pub from: ExecutorId,
     batches: VecDeque<Box<Batch>>,
-    /// How many of them are light.
+    /// Number of light batches in the queue.
     light: usize,
-    /// The first is the rest of one that was split, as its replies or its writes were large.
+    /// Whether the first batch is the remainder of one that was split because its replies or writes were large.
     has_rest: bool,
 }
 
@@ -55,7 +56,8 @@ impl HeldBack {
         self.queues.iter().map(|queue| queue.batches.len()).sum()
     }
 
-    /// Takes in a batch that has come. `is_free`: nothing but order keeps it from running. Given back, it is to run at once.
+    /// Queues an arriving batch, or returns it if it can run at once. `is_free` means that only ordering
+    /// could prevent it from running.
     #[inline]
     pub fn arrive(&mut self, from: ExecutorId, batch: Box<Batch>, is_free: bool) -> Option<Box<Batch>> {
         let is_in_the_way = |queue: &Queue| queue.from == from && (queue.has_light() || batch.is_heavy());
@@ -70,7 +72,7 @@ impl HeldBack {
         self.queues.iter()
     }
 
-    /// What has waited longest of the next core that `may` go on; then it is the others' turn.
+    /// Takes the oldest batch of the next queue that `may` accepts, and moves that queue to the back.
     pub fn take_next(&mut self, may: impl Fn(&Queue) -> bool) -> Option<(ExecutorId, Box<Batch>)> {
         let next = self.queues.iter().position(may)?;
         let mut queue = self.queues.remove(next)?;
@@ -85,15 +87,15 @@ impl HeldBack {
         Some((from, batch))
     }
 
-    /// Takes in the rest of a batch that had begun to run: before whatever has come since.
+    /// Requeues the remainder of a partly run batch, ahead of later arrivals.
     pub fn put_back(&mut self, from: ExecutorId, rest: Box<Batch>) {
         let queue = self.queue_for(from, &rest);
-        // One that the end of a slice has interrupted keeps its first responses.
+        // A batch interrupted by the end of a slice keeps its first responses.
         queue.has_rest |= rest.responses.is_empty();
         queue.batches.push_front(rest);
     }
 
-    /// Counts a batch, and returns where it is to wait.
+    /// Counts a batch and returns the queue for it.
     fn queue_for(&mut self, from: ExecutorId, batch: &Batch) -> &mut Queue {
         let found = self.queues().position(|queue| queue.from == from);
         let at = found.unwrap_or_else(|| {
@@ -105,8 +107,9 @@ impl HeldBack {
     }
 }
 
-/// Clients of other cores that do not read, each with the commands of it that have come since. Thousands are under way before the first answer shows how
-/// large they are, and all of the answers would wait for the client.
+/// Clients of other shards that are not reading their replies, each with the commands that have arrived since.
+/// Thousands of commands can be in flight before the first reply reveals how large the replies are, and all of those
+/// would pile up.
 #[derive(Default)]
 pub struct Unread {
     clients: HashMap<(ExecutorId, SocketId), Box<Batch>>,
@@ -118,23 +121,23 @@ impl Unread {
         self.clients.is_empty()
     }
 
-    /// What waits for clients to read.
+    /// Returns the batches that wait for their clients to read.
     pub fn batches(&self) -> impl Iterator<Item = &Batch> {
         self.clients.values().map(|batch| &**batch)
     }
 
-    /// Whatever comes of that client waits from here on.
+    /// Starts holding back this client's commands.
     pub fn begin(&mut self, client: (ExecutorId, SocketId)) {
         self.clients.entry(client).or_default();
     }
 
-    /// Takes a command in if its client does not read.
+    /// Holds a command back if its client is not reading. Returns whether it did.
     pub fn take_in(&mut self, from: ExecutorId, request: &Request, args: &Args<'_>) -> bool {
         let waiting = self.clients.get_mut(&(from, request.origin.socket));
         waiting.map(|batch| batch.push(request.origin, request.command, args, request.slot)).is_some()
     }
 
-    /// The client has read on, or is gone: what has waited, if anything has.
+    /// Stops holding back a client that has resumed reading or disconnected. Returns its held commands, if any.
     pub fn end(&mut self, client: (ExecutorId, SocketId)) -> Option<Box<Batch>> {
         self.clients.remove(&client).filter(|batch| !batch.requests.is_empty())
     }

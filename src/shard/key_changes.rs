@@ -1,6 +1,7 @@
-//! What follows from changes to keys, on the core that owns them.
+//! Key-change hooks (WATCH, tracking, blocked clients, keyspace events), run on the shard that owns the keys.
 //!
-//! While anybody watches keys, the keyspace notes each change; the notes are worked off after the command that made them, in their order.
+//! While any hook is active, the keyspace records each change. The records are processed in order after the command
+//! that made them.
 
 use super::clients::caching::Cause;
 use super::{Shard, ShardIo};
@@ -9,11 +10,11 @@ use crate::runtime::{ExecutorId, SocketId};
 use crate::tracking::Place;
 use crate::transaction::checkout::CheckOut;
 
-/// The client whose command made a change: its core and its socket there.
+/// The client whose command made a change: its shard and its socket there.
 pub type Author = (ExecutorId, SocketId);
 
 impl Shard {
-    /// Whether changes to keys are of interest to anybody.
+    /// Returns whether any key-change hook is active.
     pub(super) fn watches_keys(&self) -> bool {
         !self.transactions.watches().is_empty()
             || self.caching.watches_keys()
@@ -21,26 +22,27 @@ impl Shard {
             || self.config.notify_keyspace_events.any()
     }
 
-    /// Works off the notes of what was done to this core's keys. `author` is who asked for it; expiry and eviction have none.
+    /// Processes the recorded changes to this shard's keys. `author` is the client that made them; expiry and eviction
+    /// have none.
     #[cold]
     pub(super) fn process_key_changes(&mut self, io: &mut ShardIo, author: Option<Author>) {
         let changes = self.data.keyspace.changes.take();
         self.process_changes(io, &changes, author);
     }
 
-    /// Processes notes of this shard's keys that were put aside, such as those of a script.
+    /// Processes change records that were set aside, such as those of a script.
     pub(super) fn process_changes(&mut self, io: &mut ShardIo, changes: &Changes, author: Option<Author>) {
         self.run_hooks(io, changes, |shard, key, cause| shard.invalidate(key, author, Place::Last, cause));
     }
 
-    /// Processes the notes of a command whose reply has the number `sequence` in its client's reply queue.
+    /// Processes the changes of a command whose reply has the number `sequence` in its client's reply queue.
     #[cold]
     pub(super) fn process_request_changes(&mut self, io: &mut ShardIo, author: Author, sequence: u32) {
         let (changes, place) = (self.data.keyspace.changes.take(), Place::After(sequence));
         self.run_hooks(io, &changes, |shard, key, cause| shard.invalidate(key, Some(author), place, cause));
     }
 
-    /// Processes the notes that come back with lent keys. The borrower has sent their invalidations.
+    /// Processes the changes that come back with lent keys. The borrower has already sent their invalidations.
     pub(super) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
         self.run_hooks(io, &checkout.changes, |shard, key, _| shard.restore_readers(checkout, key));
     }
@@ -62,7 +64,7 @@ impl Shard {
     }
 }
 
-/// Adds to each note its cause, which the event after it shows.
+/// Pairs each change record with its cause, which is derived from the event that follows it.
 pub(super) fn with_causes<'a>(
     notes: impl Iterator<Item = (&'a Change, &'a [u8])>,
 ) -> impl Iterator<Item = (&'a Change, &'a [u8], Cause)> {

@@ -1,9 +1,10 @@
-//! Reading ahead in a pipeline: several whole commands are parsed before the first one runs, so that the waits for memory of their keys
-//! overlap (`Keyspace::prefetch`).
+//! Pipeline lookahead: parses several complete commands before the first one runs, so that the cache misses on their
+//! keys overlap (`Keyspace::prefetch`).
 //!
 //! Invariants
-//! - only whole commands are taken; whatever else comes (an incomplete one, a large value, an error) is left to the connection's own parser
-//! - what was read but not executed is read again later: reading has no effect
+//! - Only complete commands are taken. An incomplete command, a large value or an error is left to the connection's own
+//!   parser.
+//! - Parsing ahead has no side effects. Commands that were parsed but not executed are parsed again later.
 
 use super::Shard;
 use super::call::Route;
@@ -13,27 +14,27 @@ use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::slots;
 
-/// Commands read at once: enough to overlap the waits, few enough that their lines stay in the first-level cache.
+/// Commands parsed at once: enough to overlap the misses, few enough that their cache lines stay in L1.
 pub const COMMANDS: usize = 16;
 
-/// One command that was read.
+/// One command that was parsed ahead.
 #[derive(Default)]
 struct Ahead {
     parser: Parser,
-    /// Where its bytes lie.
+    /// Its byte range in the input.
     start: usize,
     end: usize,
     known: Known,
 }
 
-/// What reading ahead found out about a command.
+/// Facts about a command that lookahead has already computed.
 #[derive(Clone, Copy, Default)]
 pub struct Known {
-    /// Its name's command; whether the arguments suit it is still to be checked.
+    /// The command matching its name. The arity is not checked yet.
     pub command: Option<CommandId>,
     /// The slot of its key, if it has exactly one.
     pub slot: Option<u16>,
-    /// The hash of that key, if it lives here.
+    /// The hash of that key, if this shard owns it.
     pub hash: Option<KeyHash>,
 }
 
@@ -45,23 +46,23 @@ pub struct Lookahead {
 }
 
 impl Lookahead {
-    /// How many commands were read.
+    /// Returns the number of parsed commands.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// The arguments of a command that was read from `bytes`, and what is known of it.
+    /// Returns the arguments of a command parsed from `bytes`, and its precomputed facts.
     pub fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> (Args<'a>, Known) {
         let ahead = &self.commands[index];
         (ahead.parser.args(&bytes[ahead.start..]), ahead.known)
     }
 
-    /// Where a command ends.
+    /// Returns the offset at which a command ends.
     pub fn end(&self, index: usize) -> usize {
         self.commands[index].end
     }
 
-    /// Forgets what was read.
+    /// Discards the parsed commands.
     pub fn clear(&mut self) {
         for ahead in &mut self.commands[..self.count] {
             ahead.parser.reset();
@@ -92,7 +93,7 @@ impl Lookahead {
 }
 
 impl Shard {
-    /// Reads whole commands from the front of `bytes`, and asks for the memory of the keys that live here.
+    /// Parses complete commands from the front of `bytes`, and prefetches the keys that this shard owns.
     pub(super) fn read_ahead(&self, ahead: &mut Lookahead, database: usize, bytes: &[u8], limits: &Limits) {
         ahead.clear();
         ahead.parse(bytes, limits);

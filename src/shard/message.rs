@@ -1,4 +1,4 @@
-//! Everything that one executor can say to another, and where a shard takes each message.
+//! The messages that executors send each other, and their dispatch on a shard.
 //!
 //! Messages between two executors arrive in the order in which they were sent.
 
@@ -35,7 +35,7 @@ use crate::transaction::locks::Ticket;
 use crate::transaction::waiters::{Name, Waiter};
 use crate::transaction::watch::Watched;
 
-/// What a task asks of another core.
+/// A closure that a task runs on another shard.
 pub type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo) + Send>;
 
 /// A message from one executor to another.
@@ -44,19 +44,19 @@ pub enum Message {
     Requests(Box<Batch>),
     /// The batch with its replies.
     Replies(Box<Batch>),
-    /// Hand out these keys.
+    /// Lock these keys and lend their entries.
     CheckOut(Box<CheckOut>),
-    /// The keys with their entries, or not.
+    /// The locked keys with their entries, or a refusal.
     CheckedOut(Box<CheckOut>),
-    /// The entries come home.
+    /// The borrowed entries, returned to their owner.
     CheckIn(Box<CheckOut>),
     /// Messages for subscribers.
     Publications(Box<Publications>),
-    /// The same with the numbers of those who got them.
+    /// A batch of publications, returned with its receiver counts.
     Published(Box<Publications>),
-    /// A key is ready for a blocked client of that core.
+    /// A key is ready for a blocked client of the receiver.
     ReadyKey(Box<ReadyKey>),
-    /// The key comes back.
+    /// A ready key, returned to its owner.
     ReadyKeyBack(Box<ReadyKey>),
     /// A connection accepted elsewhere, to be served here.
     Connection(Box<Arrival>),
@@ -64,26 +64,26 @@ pub enum Message {
     MovedClient(Box<MovedClient>),
     /// Wakes the receiver, as there are invalidations in its [`Inbox`](crate::tracking::Inbox).
     Changed,
-    /// Bookkeeping for the other core, without an answer.
+    /// A notification that needs no answer.
     Notice(Box<Notice>),
-    /// A question of an administrative task, such as INFO's: see [`fanout`](super::fanout).
+    /// A question from an administrative task such as INFO. See [`fanout`](super::fanout).
     Question(Job),
-    /// The answer to a question; the token names who waits.
+    /// The answer to a question. The token identifies the waiting task.
     Answer { token: usize, value: Box<dyn Any + Send> },
-    /// To the replication executor: what the writes of a tick propagate.
+    /// To the control executor: the writes of one tick.
     Log(Box<LogBatch>),
-    /// To the replication executor: a connection that wants to be a replica.
+    /// To the control executor: a connection that wants to become a replica.
     Handover(Box<Handover>),
-    /// To the replication executor: a part of a snapshot.
+    /// To the control executor: a part of a snapshot.
     Chunk(Box<Chunk>),
-    /// To the replication executor: whatever else there is to ask or to tell.
+    /// To the control executor: any other request or report.
     Control(Box<Control>),
-    /// From the replication executor.
+    /// From the control executor: an instruction for a shard.
     Order(Box<Order>),
-    /// From the replication executor to the first shard: commands of the primary's stream, in RESP, that concern more than one core. They run in order
-    /// through the virtual client; when all have, a [`Message::Control`] says so.
+    /// From the control executor to the first shard: RESP commands from the primary's stream that involve several
+    /// shards. They run in order through the virtual client, and a [`Message::Control`] reports their completion.
     Apply { bytes: Vec<u8> },
-    /// The process ends: finish this executor.
+    /// The process is exiting: stop this executor.
     Stop,
 }
 
@@ -96,9 +96,9 @@ impl Message {
     }
 }
 
-/// What one shard tells another. Sockets and transactions are the sender's, unless it says otherwise.
+/// A one-way notification between shards. Sockets and transactions are the sender's unless stated otherwise.
 pub enum Notice {
-    /// It wants its locks no more, if it still waits for them.
+    /// Cancels a transaction's lock request, if it is still waiting.
     CancelCheckOut {
         transaction: usize,
     },
@@ -106,32 +106,33 @@ pub enum Notice {
     LockIsBusy(Ticket, ScriptKind),
     /// A long script has ended, or has passed `busy-reply-threshold`.
     LongScriptsChanged,
-    /// What the script of this client of the receiver was denied, for ACL LOG.
+    /// The ACL denials of a script run by this client of the receiver, for ACL LOG.
     ScriptDenials(SocketId, Vec<Denial>),
-    /// This transaction of the receiver waits for such a lock, and cannot be refused.
+    /// This transaction of the receiver waits for a lock held by a busy script, and cannot be refused.
     TransactionIsStuck(usize, ScriptKind),
-    /// One client less watches these keys.
+    /// One client has stopped watching these keys.
     Unwatch(Vec<Watched>),
-    /// A client waits for these keys.
+    /// A client blocks on these keys.
     Blocked(Vec<Wish>),
-    /// It waits no more.
+    /// A client has stopped blocking.
     Unblocked(Waiter),
     /// A blocked command that is being served needs a key of the receiver, too: BLMOVE's destination.
     SecondKeyWanted(Serving, Box<CheckOut>),
-    /// That key, or a refusal.
+    /// The requested second key, or a refusal.
     SecondKey(Serving, Box<CheckOut>),
-    /// A client does not read its replies: its commands are to wait.
+    /// A client has stopped reading its replies, so its commands must wait.
     StopsReading(SocketId),
     ReadsAgain(SocketId),
-    /// Subscribers have come or gone.
+    /// Clients have subscribed or unsubscribed.
     Subscriptions {
         kind: Kind,
         names: Arc<[Bytes]>,
         change: Change,
     },
-    /// Follows the receiver's share of these messages, which count as undelivered until every core has come this far.
+    /// Follows the receiver's share of these messages, which count as undelivered until every shard has received this
+    /// notice.
     BusMessagesDelivered(Arc<BusMessages>),
-    /// So many clients of the sender are monitors.
+    /// The sender's number of MONITOR clients.
     Monitors(usize),
     MonitorLine(Out),
     /// A client with client-side caching has read keys of the receiver.
@@ -139,10 +140,10 @@ pub enum Notice {
         keys: Vec<Box<[u8]>>,
         reader: Reader,
     },
-    /// CLIENT TRACKING with BCAST begins and ends.
+    /// A client has turned on CLIENT TRACKING with BCAST. `UntracksPrefixes` reverses it.
     TracksPrefixes(SocketId, Settings),
     UntracksPrefixes(SocketId, Settings),
-    /// The client that this client of the receiver redirects to is gone.
+    /// The redirection target of this client of the receiver has disconnected.
     RedirectLost(SocketId),
     /// The sender has done its part of a FLUSHALL or FLUSHDB.
     Flushed(FlushId),
@@ -153,26 +154,26 @@ pub enum Notice {
     },
     /// Memory is above `maxmemory`, and the receiver has more keys than the sender.
     Evict,
-    /// Free pages are to go back to the system.
+    /// Release free pages to the operating system.
     ReleaseMemory,
 }
 
-/// A connection on its way from a shard to the replication executor. Nothing of it is being received or sent.
+/// A connection in transit from a shard to the control executor. It has no receive or send in flight.
 pub struct Handover {
     pub connection: Detached,
     pub ends: Ends,
     pub client_id: u64,
     pub name: String,
-    /// The user that it has logged in as.
+    /// The user that it authenticated as.
     pub user: Option<String>,
     pub connected_ms: u64,
-    /// What it said with REPLCONF.
+    /// The capabilities that it announced with REPLCONF.
     pub capabilities: ReplicaCapabilities,
-    /// It is the source of a slot migration, and no replica.
+    /// Whether it is the source of a slot migration instead of a replica.
     pub imports_slots: bool,
     /// Its PSYNC, SYNC or CLUSTER SYNCSLOTS ESTABLISH.
     pub request: OwnedArgs,
-    /// What it sent behind that.
+    /// The input that followed the request.
     pub rest: Vec<u8>,
 }
 
@@ -180,7 +181,7 @@ pub struct Handover {
 pub struct Arrival {
     pub fd: OwnedFd,
     pub ends: Ends,
-    /// Which listener it came from.
+    /// The token of the listener that accepted it.
     pub listener: u32,
 }
 
@@ -206,7 +207,7 @@ impl Shard {
             Message::Order(order) => self.on_order(io, *order),
             Message::Apply { bytes } => self.apply(io, &bytes),
             Message::Log(_) | Message::Handover(_) | Message::Chunk(_) | Message::Control(_) => {
-                error!("A shard got a message that is for the replication executor.");
+                error!("A shard received a message meant for the control executor.");
             }
             Message::Stop => self.stop_serving(io),
         }
@@ -243,7 +244,7 @@ impl Shard {
         }
     }
 
-    /// Tells a core. This one takes notice at once.
+    /// Sends a notice to a shard. A notice to this shard is handled at once.
     pub(super) fn notify(&mut self, io: &mut ShardIo, core: ExecutorId, notice: Notice) {
         if core == self.id {
             self.on_notice(io, core, notice);
@@ -252,7 +253,7 @@ impl Shard {
         }
     }
 
-    /// Tells every core, this one included.
+    /// Sends a notice to every shard, including this one.
     pub(super) fn notify_all(&mut self, io: &mut ShardIo, notice: impl Fn() -> Notice) {
         (0..self.shards()).for_each(|core| self.notify(io, core, notice()));
     }

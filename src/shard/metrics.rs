@@ -1,7 +1,8 @@
-//! What a core measures of its commands: durations, counts, the command logs, hot keys, slot statistics and the latency monitor.
+//! Per-shard command metrics: durations, counts, command logs, hot keys, slot statistics and the latency monitor.
 //!
-//! A command pays one comparison for the last four, [`Metrics::observes`]. While sizes are logged or hot keys or slots are tracked, every command passes it.
-//! The same comparison samples commands by their time, for the placement of slots and connections.
+//! The last four cost a command one comparison, [`Metrics::observes`]. While sizes are logged, or hot keys or slots are
+//! tracked, it is true for every command. The same comparison samples commands by time, for the placement of slots and
+//! connections.
 
 use std::sync::atomic::Ordering;
 
@@ -27,19 +28,21 @@ const SAMPLE_PERIOD_NANOSECONDS: i64 = SAMPLE_PERIOD_US as i64 * 1000;
 
 pub struct Metrics {
     pub stats: ShardStats,
-    /// By [`Kind`].
+    /// Indexed by [`Kind`].
     logs: [CommandLog; Kind::COUNT],
-    /// From HOTKEYS START until HOTKEYS RESET.
+    /// Present from HOTKEYS START until HOTKEYS RESET.
     hot_keys: Option<Box<HotKeys>>,
     pub slots: SlotStats,
     pub latency: LatencyMonitor,
-    /// From this duration on a command log or the latency monitor looks at a command.
+    /// The shortest command duration that matters to a command log or the latency monitor.
     logged_from_nanoseconds: u64,
-    /// The same, but 0 while hot keys or slots are tracked.
+    /// Equal to `logged_from_nanoseconds`, or 0 while hot keys or slots are tracked.
     observed_from_nanoseconds: u64,
-    /// Command time until a command is observed. Never above `observed_from_nanoseconds`, so a command of that duration always uses it up.
+    /// Command time until a command is observed. Never above `observed_from_nanoseconds`, so a command of that duration
+    /// always uses it up.
     budget_nanoseconds: i64,
-    /// Command time from the end of the budget to the next sample. `None` on a node with one shard, which takes no samples.
+    /// Command time from the end of the budget to the next sample. `None` on a node with one shard, which takes no
+    /// samples.
     sample_after_nanoseconds: Option<i64>,
     /// Slots with their sampled microseconds.
     heat: Vec<(u16, u32)>,
@@ -101,7 +104,8 @@ impl Metrics {
         self.renew_budget();
     }
 
-    /// Returns the microseconds that the latest command stands for as a sample; 0 if it is none.
+    /// Resets the budget. Returns the microseconds that the latest command represents as a sample, or 0 if it is not
+    /// sampled.
     fn renew_budget(&mut self) -> u32 {
         let threshold = i64::try_from(self.observed_from_nanoseconds).unwrap_or(i64::MAX);
         let left = std::mem::replace(&mut self.budget_nanoseconds, threshold);
@@ -127,7 +131,7 @@ impl Metrics {
         self.update_threshold();
     }
 
-    /// Keeps what was counted.
+    /// Stops tracking hot keys, keeping the results.
     pub fn stop_hot_keys(&mut self) {
         if let Some(hot_keys) = &mut self.hot_keys {
             hot_keys.stop(read_times());
@@ -155,32 +159,32 @@ impl Metrics {
         self.command_began = clock::ticks();
     }
 
-    /// In clock ticks.
+    /// Returns when the running command began, in clock ticks.
     #[inline]
     pub fn command_began(&self) -> u64 {
         self.command_began
     }
 
-    /// The clock ticks so long after the running command began.
+    /// Returns the time, in clock ticks, that lies `nanoseconds` after the start of the running command.
     pub fn ticks_from_command(&self, nanoseconds: u64) -> u64 {
         self.command_began.saturating_add(self.rate.ticks(nanoseconds))
     }
 
-    /// The duration of the command that has just run, in nanoseconds. One reading of the clock ends a command and begins the next, so it includes parsing
-    /// and routing.
+    /// Returns the duration of the command that has just run, in nanoseconds. One clock reading ends a command and
+    /// begins the next, so the duration includes parsing and routing.
     #[inline]
     pub fn lap(&mut self) -> u64 {
         self.lap_since(self.command_began)
     }
 
-    /// The same of one that began at these clock ticks.
+    /// Returns the nanoseconds since `ticks`, and starts timing the next command.
     #[inline]
     pub fn lap_since(&mut self, ticks: u64) -> u64 {
         self.command_began = clock::ticks();
         self.rate.nanoseconds(ticks, self.command_began)
     }
 
-    /// The time since the last command.
+    /// Returns the time since the last command.
     pub fn idle_nanoseconds(&self) -> u64 {
         self.nanoseconds_since(self.command_began)
     }
@@ -197,7 +201,7 @@ impl Metrics {
         self.budget_nanoseconds <= 0
     }
 
-    /// Counts a command that has run, on its client's core.
+    /// Counts a finished command, on its client's shard.
     #[inline]
     pub fn record(&mut self, id: CommandId, response: &Response) {
         self.stats.record_call(id.index(), response.nanoseconds, response.result);
@@ -205,7 +209,7 @@ impl Metrics {
 }
 
 impl Shard {
-    /// Shows a command that has run to the command logs, the hot keys, the slot statistics and the latency monitor.
+    /// Feeds a finished command to the command logs, hot keys, slot statistics and latency monitor.
     #[cold]
     pub(super) fn observe(
         &mut self,
@@ -235,7 +239,7 @@ impl Shard {
                 log.push(now_s, value, &Shown::of(Some(command), args), sender);
             }
         }
-        // Only a part of a primary's stream comes by here, so none of it is counted.
+        // Only part of a primary's stream passes through here, so none of it is counted.
         if let Some(hot_keys) = &mut self.metrics.hot_keys
             && hot_keys.is_active()
             && !client.session.modes.applies
@@ -259,22 +263,24 @@ impl Shard {
         client.placement.affinity.update(|affinity| affinity.with_sample(self.slots.core_of(slot)));
     }
 
-    /// The slots that this core's clients have used since the last call, with sampled microseconds of command time. Slots may repeat.
+    /// Takes the slots that this shard's clients have used since the last call, with sampled microseconds of command
+    /// time. Slots may repeat.
     pub fn take_heat(&mut self) -> Vec<(u16, u32)> {
-        // The buffer stays, so that sampling does not allocate.
+        // Keep the buffer, so that sampling does not allocate.
         let heat = self.metrics.heat.clone();
         self.metrics.heat.clear();
         heat
     }
 
-    /// Counts a command of the primary's stream that has come without a client.
+    /// Counts a command from the primary's stream that was applied without a client.
     #[cold]
     pub(super) fn count_applied_for_slot(&mut self, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
         let usage = Usage { nanoseconds, bytes_in: args.request_bytes() as u64, bytes_out: 0 };
         self.count_for_slot(self.commands.get(id), args, usage);
     }
 
-    /// What a write propagates is estimated by its request: measuring it would cost every write.
+    /// Adds a command's usage to its slot. Replication traffic is estimated from the request size, because measuring it
+    /// would slow every write.
     fn count_for_slot(&mut self, command: &Command, args: &Args<'_>, mut usage: Usage) {
         let Some(slot) = first_slot(command, args) else { return };
         if command.flags.has(Flags::WRITE) {
@@ -294,7 +300,7 @@ pub(super) fn read_times() -> Times {
     Times { unix_ms: clock::unix_ms(), cpu: CpuTime::of_process() }
 }
 
-/// The shortest duration that a command log or the latency monitor takes notice of.
+/// Returns the shortest duration that matters to a command log or the latency monitor.
 fn logged_from_nanoseconds(config: &Config) -> u64 {
     if config.commandlog_request_larger_than >= 0 || config.commandlog_reply_larger_than >= 0 {
         return 0;

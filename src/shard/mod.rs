@@ -1,15 +1,17 @@
-//! What one core runs: its part of the keyspace, its connections, and the way of a command through both.
+//! A shard: one part of the keyspace, its client connections, and the path of a command through both.
 //!
-//! [`Shard`] holds the parts side by side and hands what follows from one to the next. Begin with `dispatch.rs`.
+//! [`Shard`] holds these components and passes events between them. Start reading at `dispatch.rs`.
 //!
-//! Guarantees
-//! - replies leave in the order of their commands; commands on one key take effect in the order one connection sent them
-//! - a command that needs all earlier ones (table flag BARRIER) starts only when they have answered
-//! - a tick never waits: what another core is not ready for stays in an outbox, and the clients that feed it are not read
-//! - memory for a client is bounded: its input by `client-query-buffer-limit`, its output by `client-output-buffer-limit`
+//! Invariants
+//! - Replies are sent in command order. One connection's commands on one key take effect in the order sent.
+//! - A command that depends on all earlier ones (table flag BARRIER) starts only when they have been answered.
+//! - A tick never blocks. Messages that another shard cannot take yet stay in an outbox, and the clients that feed it
+//!   are not read.
+//! - A client's memory is bounded: its input by `client-query-buffer-limit`, its output by
+//!   `client-output-buffer-limit`.
 //!
-//! Knows the command table, the keyspace and the runtime's interface; never another core's data. What concerns several cores
-//! goes through [`fanout`].
+//! Knows the command table, the keyspace and the runtime's interface, but never another shard's data. Commands that
+//! query several shards go through [`fanout`].
 
 mod access;
 mod balancing;
@@ -69,19 +71,19 @@ use crate::slots::SlotMap;
 pub type ShardIo = Io<Message>;
 
 pub struct Shard {
-    // What every part goes by
+    // State used by all components
     pub id: ExecutorId,
     pub shared: Arc<Shared>,
     core: Weak<Core<Shard>>,
     pub config: Arc<Config>,
     commands: Arc<Commands>,
-    /// Which core has which slot: this core's own copy.
+    /// This shard's copy of the map from slots to shards.
     slots: SlotMap,
     gates: gates::Gates,
     now_ms: u64,
     stop: bool,
 
-    // The parts
+    // Components
     dispatch: dispatch::Dispatch,
     data: data::Data,
     transactions: transactions::Transactions,
@@ -99,19 +101,19 @@ pub struct Shard {
     cluster: cluster::ClusterPart,
     metrics: metrics::Metrics,
 
-    // Under way with other cores
+    // Work in progress with other shards
     batches: remote::Batches,
-    /// Who waits for a [`Message::Answer`].
+    /// Tasks waiting for a [`Message::Answer`].
     questions: Slab<task::Sender<Box<dyn Any + Send>>>,
     slot_moves: slot_moves::SlotMoves,
     balancing: balancing::Balancing,
-    /// Shards that are yet to join; only the first one has any.
+    /// Shards waiting to join the node. Used only on the first shard.
     newcomers: Option<growth::Newcomers>,
-    /// Who changes the configuration; only the first shard is asked.
+    /// Serialises configuration changes. Used only on the first shard.
     configuring: configuration::Turns,
 }
 
-/// Starts the tasks of a shard, once it has its place.
+/// Starts a shard's background tasks once it is installed on its executor.
 pub fn start(core: &Rc<Core<Shard>>) {
     introduce(core);
     data::upkeep::start(core);
@@ -123,7 +125,7 @@ pub fn start(core: &Rc<Core<Shard>>) {
     }
 }
 
-/// Tells a shard where its tasks run.
+/// Gives a shard a handle to its executor.
 fn introduce(core: &Rc<Core<Shard>>) {
     core.with(|shard, _| shard.core = Rc::downgrade(core));
 }
@@ -161,7 +163,8 @@ impl Service for Shard {
 }
 
 impl Shard {
-    /// It serves after [`Shard::take_first_role`], or once it has [joined](growth::join) a running node.
+    /// Creates a shard. It starts serving after [`Shard::set_initial_role`], or once it has [joined](growth::join) a
+    /// running node.
     pub fn new(
         id: ExecutorId,
         slots: SlotMap,
@@ -207,26 +210,26 @@ impl Shard {
         shard
     }
 
-    /// The role at the start of the node. `restores`: there are data to be loaded before anybody is served.
+    /// Sets the role at start-up. `restores` means that data must be loaded from disk before clients are served.
     pub fn take_first_role(&mut self, restores: bool) {
         if restores {
             self.set_role(role::Role::Restoring);
             self.set_loading(role::Loading::Blocking);
         } else {
-            // Writes that come before the replication executor is there are in the log, too.
+            // Writes that arrive before the control executor has started must be logged too.
             let role = role::Role::of(&self.config);
             self.data.turn_log(self.config.appendonly && role == role::Role::Primary);
             self.set_role(role);
         }
     }
 
-    /// How many shards the node has, whether they serve or not.
+    /// Returns the number of shards in the node, active or not.
     #[inline]
     pub fn shards(&self) -> usize {
         self.slots.cores()
     }
 
-    /// Gives each shard its place in the parts that keep something for each.
+    /// Resizes the components that keep per-shard state.
     fn fit_to_shards(&mut self) {
         let shards = self.shards();
         self.batches.set_shards(shards);
@@ -236,7 +239,7 @@ impl Shard {
         self.metrics.set_shards(shards);
     }
 
-    /// Takes over a changed configuration.
+    /// Applies a changed configuration.
     pub fn set_config(&mut self, config: Arc<Config>) {
         self.dispatch.configure(&config);
         self.data.configure(&config);
@@ -251,7 +254,7 @@ impl Shard {
         self.meet_limit();
     }
 
-    /// Lets `f` work on a client and the shard at once. Returns `None` when the client is gone.
+    /// Runs `f` with mutable access to both a connection and the shard. Returns `None` if the client is gone.
     fn with_connection<R>(&mut self, socket: SocketId, f: impl FnOnce(&mut Shard, &mut Connection) -> R) -> Option<R> {
         let mut connection = self.clients.remove(socket)?;
         let result = f(self, &mut connection);
@@ -259,7 +262,7 @@ impl Shard {
         Some(result)
     }
 
-    /// Where this shard's tasks run. `None` when the executor is ending.
+    /// Returns this shard's executor and task spawner, or `None` if the executor is stopping.
     fn executor(&self) -> Option<(Rc<Core<Shard>>, task::Tasks)> {
         self.core.upgrade().map(|core| (core.clone(), core.tasks.clone()))
     }
@@ -273,7 +276,7 @@ impl Shard {
         self.metrics.begin_tick();
     }
 
-    /// The executor is to end after this tick.
+    /// Stops the executor after this tick.
     pub fn stop(&mut self) {
         self.stop = true;
     }

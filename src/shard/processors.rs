@@ -1,4 +1,5 @@
-//! How many processors the cores could have: those that they use and those that are idle, within the affinity mask and the control group's quota.
+//! Estimates how many CPUs are available to the shards: those in use plus idle ones, within the affinity mask and the
+//! cgroup quota.
 
 use std::time::Instant;
 
@@ -13,7 +14,7 @@ pub struct Processors {
 }
 
 impl Processors {
-    /// For a thread that is not pinned.
+    /// Reads the process's CPU mask and quota. Must be called on a thread that is not pinned.
     pub fn of_process() -> Processors {
         let cpus = available_cpus();
         Processors { quota: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
@@ -22,11 +23,11 @@ impl Processors {
 
 #[derive(Default)]
 pub struct Gauge {
-    /// The last reading of the idle seconds.
+    /// The time and value of the last reading of idle seconds.
     last: Option<(Instant, f64)>,
-    /// Processor seconds of the cores since then.
+    /// CPU seconds used by the shards since the last reading.
     pub used: f64,
-    /// The mean between the last two readings. The quota, where the kernel does not tell.
+    /// Mean number of available CPUs between the last two readings, or the quota if the kernel reports no idle time.
     pub available: Option<f64>,
 }
 
@@ -45,7 +46,8 @@ impl Gauge {
     }
 }
 
-/// The time in which nothing of this machine ran on these CPUs. `None` in sandboxes that show other CPUs or only zeros.
+/// Returns the total time in which these CPUs ran nothing for this machine. Returns `None` in sandboxes that show other
+/// CPUs or only zeros.
 fn idle_seconds(stat: &str, cpus: &[usize]) -> Option<f64> {
     let idle_ticks = |line: &str| {
         let numbers: Vec<u64> = line.strip_prefix("cpu")?.split(' ').map_while(|word| word.parse().ok()).collect();

@@ -1,10 +1,12 @@
-//! What a node may refuse because of its role, the state of its data, or the replicas it has: READONLY, MISCONF, MASTERDOWN, LOADING and NOREPLICAS.
+//! Refuses commands because of the node's role, data state or replicas: READONLY, MISCONF, MASTERDOWN, LOADING and
+//! NOREPLICAS.
 //!
-//! Asked twice: when a command arrives, so that it is refused at once, and when it runs, on the core that runs it and under its locks. In between it
-//! may have waited for a lock, for another core or for a key, and all cores have taken another role or begun to load.
+//! A command is checked twice: on arrival, so that it fails fast, and when it runs, on the executing shard and under
+//! its locks. In between it may have waited for a lock, another shard or a key, while the node changed role or began
+//! loading.
 //!
-//! Looked at only while one of them can come up (`Gates::guarded`). What the primary of a replica sends is never refused: it has happened already.
-//! The order of the checks is Redis's.
+//! The checks run only while one of them can fail (`Gates::guarded`), in the same order as in Redis. Commands from the
+//! primary are never refused, since they have already happened.
 
 use std::sync::atomic::Ordering;
 
@@ -30,7 +32,7 @@ const NO_SNAPSHOT: Error = Error::text(
 const NO_APPEND: Error =
     Error::text("MISCONF Errors writing to the AOF file: the disk does not take it; the log says why");
 
-/// What keeps clients from writing.
+/// A disk failure that prevents clients from writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum DiskTrouble {
@@ -50,13 +52,13 @@ impl DiskTrouble {
     }
 }
 
-/// Whether a primary takes writes only while it has enough replicas.
+/// Returns whether a primary accepts writes only while it has enough replicas.
 fn demands_replicas(config: &Config) -> bool {
     config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0
 }
 
 impl Shard {
-    /// Whether any command may have to be refused.
+    /// Returns whether the node's state could cause any command to be refused.
     pub(super) fn is_guarded(&self) -> bool {
         self.role().is_replica()
             || self.loading() != Loading::No
@@ -65,7 +67,7 @@ impl Shard {
             || self.shared.long_scripts.busy_kind().is_some()
     }
 
-    /// What is to be looked at of a client's command. EXEC stands for all that its block does.
+    /// Returns the traits to check for a client's command. For EXEC, these combine all commands of the block.
     pub(super) fn traits(&mut self, client: &Client, id: CommandId, command: &Command, args: &Args<'_>) -> Traits {
         match &client.block.queued {
             _ if client.session.modes.applies => Traits::default(),
@@ -74,13 +76,13 @@ impl Shard {
         }
     }
 
-    /// The same of commands that are under way.
+    /// Returns the combined traits of batched requests, excluding those from the primary.
     pub(super) fn traits_of(&self, requests: &[Request]) -> Traits {
         let requests = requests.iter().filter(|request| !request.origin.applied);
         requests.fold(Traits::default(), |all, request| all.and(Traits::of(self.commands.get(request.command))))
     }
 
-    /// Whether the node's state lets commands run, or be queued.
+    /// Checks that the node's state allows commands with these traits to run or be queued.
     #[inline(never)]
     pub(super) fn guard(&self, traits: Traits) -> Outcome {
         let (has, lacks) = (traits.flags(), traits.lacking());
@@ -107,12 +109,12 @@ impl Shard {
         }
     }
 
-    /// Whether this is a replica without its link that is not to serve what it has.
+    /// Returns whether this is a disconnected replica that must not serve stale data.
     pub(super) fn refuses_stale_data(&self) -> bool {
         self.role() == (Role::Replica { link_up: false }) && !self.config.replica_serve_stale_data
     }
 
-    /// The error where the disk does not take what clients write.
+    /// Fails with MISCONF if the node cannot persist writes.
     pub(super) fn disk_trouble(&self) -> Outcome {
         match DiskTrouble::of(&self.shared) {
             None => Ok(()),

@@ -1,4 +1,4 @@
-//! Commands that cross between cores, or wait for locks: batches on their way there, and their replies on the way back.
+//! Remote execution: batches of commands that go to other shards or wait for locks, and the replies that come back.
 
 use super::call::{Call, Route};
 use super::dispatch::Step;
@@ -22,12 +22,13 @@ use crate::tracking::Reader;
 use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
 use crate::transaction::locks::{Claims, Mode};
 
-/// Commands on their way between this core and the others.
+/// Command batches in transit between this shard and the others.
 #[derive(Default)]
 pub(super) struct Batches {
-    /// What leaves at the end of the tick, by core: of light clients, then of heavy ones. In this order, as a client can become heavy within a tick.
+    /// Batches to post at the end of the tick, by shard: light clients first, then heavy ones. The order matters
+    /// because a client can become heavy within a tick.
     outgoing: Vec<[Option<Box<Batch>>; 2]>,
-    /// Empty ones, kept for their memory.
+    /// Empty batches, kept for reuse.
     #[allow(clippy::vec_box)] // they travel boxed
     spare: Vec<Box<Batch>>,
     held_back: HeldBack,
@@ -39,17 +40,17 @@ impl Batches {
         self.outgoing.resize_with(shards, Default::default);
     }
 
-    /// No command waits here for its way or for its turn, but for those of clients that do not read.
+    /// Returns whether no command waits here to be sent or run, except those of clients that are not reading.
     pub(super) fn are_still(&self) -> bool {
         self.outgoing.iter().flatten().all(Option::is_none) && self.held_back.is_empty()
     }
 
-    /// An empty batch.
+    /// Returns an empty batch.
     pub(super) fn take(&mut self) -> Box<Batch> {
         self.spare.pop().unwrap_or_default()
     }
 
-    /// Frees half of the empty ones.
+    /// Frees half of the spare batches.
     pub(super) fn shed(&mut self) {
         self.spare.truncate(self.spare.len() / 2);
     }
@@ -62,12 +63,12 @@ impl Batches {
         self.held_back.len()
     }
 
-    /// What waits for clients to read.
+    /// Returns the batches that wait for their clients to read.
     pub(super) fn kept(&self) -> impl Iterator<Item = &Batch> {
         self.unread.batches()
     }
 
-    /// Whatever comes of a client that does not read waits from here on.
+    /// Starts holding back the commands of a client that is not reading its replies.
     pub(super) fn keep_commands_of(&mut self, client: Author) {
         self.unread.begin(client);
     }
@@ -80,7 +81,7 @@ impl Batches {
 }
 
 impl Shard {
-    /// A command with keys on several cores, which become one's for its time.
+    /// Runs a command with keys on several shards, by checking the keys out to this shard.
     pub(super) fn execute_many(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) -> Step {
         if !client.output.replies.is_empty() {
             client.paused_by.add(PauseReason::BARRIER);
@@ -93,7 +94,7 @@ impl Shard {
         Step::Done
     }
 
-    /// A batch of one command.
+    /// Creates a batch of one command.
     pub(super) fn batch_of(&mut self, client: &Client, call: &Call, sequence: u32, args: &Args<'_>) -> Box<Batch> {
         let origin = origin_of(client, call, sequence);
         let mut batch = self.batches.take();
@@ -101,7 +102,7 @@ impl Shard {
         batch
     }
 
-    /// A command on keys of this core that are locked: it waits for them.
+    /// Queues a command until its locked keys on this shard are free.
     #[cold]
     pub(super) fn defer_here(&mut self, client: &mut Client, call: &Call, args: &Args<'_>) {
         let sequence = client.output.replies.wait(self.id, client.output.muted);
@@ -111,7 +112,7 @@ impl Shard {
         client.limit_replies();
     }
 
-    /// Lets a batch wait for the locks of all its keys.
+    /// Makes a batch wait for the locks on all its keys.
     #[cold]
     pub(super) fn defer(&mut self, from: usize, batch: Box<Batch>) {
         let mut claims = Claims::new();
@@ -127,7 +128,7 @@ impl Shard {
         self.acquire(&claims, Waiter::Commands { from, batch });
     }
 
-    /// Runs a command whose keys are on several cores and at hand now.
+    /// Runs a single cross-shard command whose keys have been checked out.
     pub(super) fn run_alone(&mut self, io: &mut ShardIo, client: &mut Client, batch: &Batch) {
         let start = client.reply_start();
         self.metrics.begin_command();
@@ -144,7 +145,8 @@ impl Shard {
         self.release(client, PauseReason::TRANSACTION);
     }
 
-    /// A command that came in a batch. `None` if it is not one over keys, which no batch carries.
+    /// Builds the call for a batched request. Returns `None` if it is not a data command, which never happens in a
+    /// batch.
     pub(super) fn call_of(&self, request: &Request, visiting: bool) -> Option<Call> {
         let Handler::Data(handler) = self.commands.get(request.command).handler else { return None };
         let Origin { database, proto, touches, tracks, applied, routing, .. } = request.origin;
@@ -163,7 +165,7 @@ impl Shard {
         })
     }
 
-    // Commands for other cores
+    // Commands for other shards
 
     pub(super) fn execute_there(
         &mut self,
@@ -203,7 +205,7 @@ impl Shard {
     }
 
     pub(super) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
-        // Data commands stop by themselves when they have filled the memory.
+        // Data commands check for full memory themselves.
         let may_wait = self.batches.has_held_back() || self.is_script(&batch);
         let is_free = self.may_run_others(io) && !(may_wait && self.is_full());
         let may_run = is_free && (!batch.is_heavy() || self.may_run_heavy());
@@ -230,7 +232,8 @@ impl Shard {
         is_done
     }
 
-    /// Executes what another core has sent, until the clock ticks `slice_end`; whether all of it had its turn.
+    /// Executes another shard's batch until the clock reaches `slice_end`. Returns whether the whole batch was
+    /// processed.
     fn run_requests(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>, slice_end: u64) -> bool {
         if batch.responses.is_empty() {
             self.metrics.stats.counters.remote_commands_executed += batch.requests.len() as u64;
@@ -252,7 +255,7 @@ impl Shard {
         is_done
     }
 
-    /// Runs a block, or a command that was put off: whatever else waits here of its client has come later.
+    /// Runs a block or a postponed command as a unit. Any other waiting commands of its client arrived later.
     pub(super) fn run_whole(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
         if self.waits_for_pause(from, &batch.requests) {
             return self.put_off(None, from, batch);
@@ -264,7 +267,7 @@ impl Shard {
         self.answer_batch(io, from, batch);
     }
 
-    /// Sends a batch that was executed back to where it came from.
+    /// Returns an executed batch to the shard that sent it.
     pub(super) fn answer_batch(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
         if from == self.id {
             self.deliver(io, batch);
@@ -273,7 +276,7 @@ impl Shard {
         }
     }
 
-    /// Executes commands of a batch whose locks are held, or a block that needs none.
+    /// Executes a batch whose locks are held, or a block that needs none.
     pub(super) fn run_batch(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch) {
         self.metrics.begin_command();
         if batch.block.is_some() && !self.check_block(io, batch) {
@@ -290,8 +293,9 @@ impl Shard {
         }
     }
 
-    /// Executes another core's commands, at least one, and stops at `slice_end`. Where the commands before have filled the memory, the rest waits for
-    /// eviction in another batch; where they have been answered with much, for the next tick. Whether there is no such rest.
+    /// Executes at least one remote command, stopping at `slice_end`. If memory fills up or the replies grow large, the
+    /// remainder moves to a new batch that waits for eviction or the next tick. Returns whether there is no such
+    /// remainder.
     fn run_or_defer(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch, slice_end: u64) -> bool {
         self.metrics.begin_command();
         let slice_end = slice_end.max(self.metrics.command_began());
@@ -316,7 +320,8 @@ impl Shard {
         is_done
     }
 
-    /// Lets a command wait in another batch if its client does not read, or if it meets a pause or a lock, which may be there since the command before it.
+    /// Moves a command to a waiting batch if its client is not reading, or if a pause or lock applies, possibly since
+    /// the previous command. Returns whether it did.
     #[inline]
     fn defers(&mut self, from: usize, request: &Request, args: &Args<'_>) -> bool {
         if !self.batches.unread.is_empty() && self.batches.unread.take_in(from, request, args) {
@@ -336,7 +341,7 @@ impl Shard {
         true
     }
 
-    /// Has other cores keep what a client has sent them, or go on with it, by how much waits for the client.
+    /// Asks other shards to hold or resume a client's commands, depending on its unread output.
     #[cold]
     pub(super) fn regulate_others(&mut self, io: &mut ShardIo, client: &mut Client) {
         let unread = client.output.ready.len() + client.output.sending_bytes;
@@ -345,7 +350,7 @@ impl Shard {
         } else if unread > OUTPUT_A_TURN_BYTES {
             Kept::Everywhere
         } else {
-            // What waits does so behind that reply.
+            // The queued output is waiting for that reply, so its shard must keep running.
             client.output.replies.first_awaited().map_or(Kept::Everywhere, Kept::NotOn)
         };
         let before = std::mem::replace(&mut client.output.kept, kept);
@@ -359,7 +364,7 @@ impl Shard {
         }
     }
 
-    /// A client whose command went to other cores waits when the way there is full, or too many of its replies are out.
+    /// Pauses a client that sends to other shards if an outbox is full or too many of its replies are outstanding.
     pub(super) fn hold_back(&mut self, io: &mut ShardIo, client: &mut Client) {
         if !client.paused_by.has(PauseReason::OUTBOX) && self.is_outbox_full(io) {
             self.clients.throttle(client);
@@ -371,19 +376,19 @@ impl Shard {
         (0..self.shards()).any(|core| io.outbox_len(core) > OUTBOX_BATCHES)
     }
 
-    /// Whether another core's commands may run: their keyspace events and what they propagate could leave.
+    /// Returns whether remote commands may run, which requires room for their keyspace events and log entries.
     #[inline]
     pub(super) fn may_run_others(&self, io: &ShardIo) -> bool {
         let publishes = self.config.notify_keyspace_events.any();
         !(self.gates.behind || publishes && self.is_outbox_full(io))
     }
 
-    /// Whether any of what was held back could go on.
+    /// Returns whether any held-back batch could run.
     pub(super) fn may_answer_held_back(&self, io: &ShardIo) -> bool {
         self.batches.held_back.queues().any(|queue| takes_answers(io, queue))
     }
 
-    /// Runs what was held back and keeps light clients or a move of slots waiting, until a batch has had its turn and is not done.
+    /// Runs the held-back batches that delay light clients or a slot move, stopping at the first that does not finish.
     pub(super) fn run_held_back(&mut self, io: &mut ShardIo) {
         let is_moving = self.gates.moving;
         while let Some((from, batch)) = self.next_held_back(io, |queue| is_moving || queue.has_light())
@@ -391,7 +396,7 @@ impl Shard {
         {}
     }
 
-    /// The same for the batches of heavy clients, until the slice ends.
+    /// Runs the held-back batches of heavy clients until the slice ends.
     pub(super) fn run_heavy_batches(&mut self, io: &mut ShardIo) {
         while self.has_slice_left()
             && let Some((from, batch)) = self.next_held_back(io, |queue| !queue.has_light())
@@ -399,7 +404,7 @@ impl Shard {
         {}
     }
 
-    /// `None` also while what follows from commands could not leave.
+    /// Takes the next held-back batch that is due. Returns `None` under backpressure.
     fn next_held_back(&mut self, io: &ShardIo, is_due: impl Fn(&Queue) -> bool) -> Option<(usize, Box<Batch>)> {
         if !self.batches.has_held_back() || self.is_outbox_full(io) || self.gates.behind || self.is_full() {
             return None;
@@ -407,7 +412,7 @@ impl Shard {
         self.batches.held_back.take_next(|queue| is_due(queue) && takes_answers(io, queue))
     }
 
-    /// Runs the commands of a batch that have no response yet, until `run` returns `None`. Some have their keys fetched at a time.
+    /// Runs a batch's unanswered commands until `run` returns `None`, prefetching their keys in groups.
     fn run_each(
         &mut self,
         batch: &mut Batch,
@@ -421,7 +426,8 @@ impl Shard {
         }
     }
 
-    /// Asks for the memory of the keys of the next requests, so that the waits for it overlap. Where the requests end that can be executed now.
+    /// Prefetches the keys of the next requests, so that the cache misses overlap. Returns the end of the prefetched
+    /// range.
     fn fetch_ahead(&self, batch: &mut Batch, from: usize) -> usize {
         let next = batch.requests.len().min(from + lookahead::COMMANDS);
         let database = batch.requests[from].origin.database;
@@ -455,7 +461,7 @@ impl Shard {
         out: &mut Out,
     ) -> Response {
         let Some(call) = self.call_of(request, false) else {
-            unreachable!("only data commands are sent to other cores");
+            unreachable!("only data commands are sent to other shards");
         };
         let response = self.run_handler(&call, args, out);
         if !self.data.keyspace.changes.is_empty() {
@@ -465,7 +471,7 @@ impl Shard {
             self.remember_reads(io, &call, args, Reader::new(from, request.origin.socket, request.origin.sequence));
         }
         if from == REPLICATION {
-            // A client's core counts the commands that it has sent on; the replication executor has no figures of commands.
+            // Normally the client's shard counts a command, but the control executor keeps no command statistics.
             self.metrics.record(call.id, &response);
             if self.metrics.slots.is_on() {
                 self.count_applied_for_slot(call.id, args, response.nanoseconds);
@@ -474,7 +480,7 @@ impl Shard {
         response
     }
 
-    /// Hands another core's replies to the clients that wait for them.
+    /// Passes another shard's replies to the clients that wait for them.
     pub(super) fn deliver(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
         if !batch.is_heavy() {
             self.fairness.note_light_client();
@@ -513,7 +519,7 @@ impl Shard {
         self.recycle(batch);
     }
 
-    /// Keeps a batch for the next commands to other cores.
+    /// Keeps a batch for reuse.
     pub(super) fn recycle(&mut self, batch: Box<Batch>) {
         if self.batches.spare.len() < crate::shard::limits::SPARE_BUFFERS
             && let Some(batch) = batch.recycle()
@@ -522,7 +528,7 @@ impl Shard {
         }
     }
 
-    /// Another core has answered: what waited for that goes on.
+    /// Resumes a client that was waiting for a reply that has just arrived from another shard.
     pub(super) fn replied_remotely(&mut self, client: &mut Client) {
         self.clients.touch(client);
         if client.output.replies.is_empty() {
@@ -550,8 +556,8 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
     }
 }
 
-/// Whether that core has taken what it was sent, so that commands of it that were held back may go on: the answers may be large, as a batch has its
-/// turn until they are.
+/// Returns whether the queue's shard has received enough of its answers for more of its held-back commands to run. Each
+/// answer can be large, since a batch runs until its replies are.
 fn takes_answers(io: &ShardIo, queue: &Queue) -> bool {
     queue.waits_only_for_slices() || io.untaken(queue.from) <= UNTAKEN_ANSWERS
 }

@@ -1,4 +1,4 @@
-//! The little that executors share: the node's identity, the code of scripts, and atomic counters.
+//! The small amount of state that executors share: the node's identity, script sources, and atomic counters.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
@@ -20,77 +20,78 @@ use crate::script::Registry;
 use crate::slots::SlotMap;
 use crate::tracking::{Inbox, Routes};
 
-/// What all executors may look at: identity, and a few counters that are written rarely.
+/// State readable by all executors: the node's identity and a few rarely written counters.
 pub struct Shared {
-    /// Made when a shard is first named. How many there are, each executor knows for itself.
+    /// Per-shard state, created on first use. Each executor tracks the shard count itself.
     per_shard: Box<[OnceLock<Box<PerShard>>]>,
-    /// The first so many shards get connections; the others sleep.
+    /// Number of active shards. The first `active` shards get connections, and the others sleep.
     pub active: AtomicUsize,
-    /// The shard that gets no new connections, as they would wait behind its hot slot; `usize::MAX` if there is none.
+    /// The shard that gets no new connections because its hot slot would delay them; `usize::MAX` if there is none.
     pub avoided: AtomicUsize,
     pub(super) processors: Processors,
-    /// What the executors of the start begin with.
+    /// The slot map at start-up.
     pub first_slots: SlotMap,
     pub run_id: String,
     pub replication_id: String,
     pub started: Instant,
     pub started_ms: u64,
-    /// The sum of the shards' clients, which cannot be taken from the parts while clients move.
+    /// Total number of clients. It cannot be summed from the shards while clients move.
     all_clients: AtomicUsize,
     pub(super) transit: Transit,
     pub next_client_id: AtomicU64,
-    /// By kind of command log.
+    /// The next entry id for each kind of command log.
     pub next_log_ids: [Arc<AtomicU64>; commandlog::Kind::COUNT],
-    /// The order of all cores' writes.
+    /// Orders the writes of all shards.
     pub sequencer: Sequencer,
-    /// Connections that have left the shards to be replicas.
+    /// Number of connections handed over as replicas.
     pub replicas: AtomicUsize,
-    /// Replicas whose lag is within `min-replicas-max-lag`.
+    /// Number of replicas whose lag is within `min-replicas-max-lag`.
     pub good_replicas: AtomicUsize,
-    /// The socket to the primary while its stream comes; else -1. It may be closed at any moment: only good to ask the kernel about.
+    /// The socket to the primary while it is streaming, otherwise -1. It may be closed at any moment, so use it only to
+    /// query the kernel.
     pub upstream_fd: AtomicI32,
-    /// Bytes for replicas that `maxmemory` does not count.
+    /// Bytes buffered for replicas, which `maxmemory` does not count.
     pub uncounted_bytes: AtomicUsize,
-    /// Accepting has stopped: the process ends.
+    /// Whether the process is shutting down and has stopped accepting.
     pub stopping: AtomicBool,
-    /// A core has slots moved.
+    /// Whether a slot move between shards is in progress.
     pub moves_slots: AtomicBool,
     /// Memory in use when the node began to serve, in bytes.
     pub startup_memory: AtomicUsize,
-    /// Unix time of the last save, which is the start of the process until there is one.
+    /// Unix time of the last save, or of the process start if there has been none.
     pub last_save_s: AtomicU64,
-    /// How many of the [`Shared::changes`] the last save has.
+    /// The value of [`Shared::changes`] that the last save includes.
     pub saved_changes: AtomicU64,
-    /// All batches of the log below this number are in the append-only file. The highest number while no reply is to wait.
+    /// All log batches below this number are in the append-only file. `u64::MAX` while replies need not wait.
     pub(super) on_disk: AtomicU64,
-    /// Why clients may not write: see [`DiskTrouble`].
+    /// The [`DiskTrouble`] that blocks writes, or 0.
     pub disk_trouble: AtomicU8,
-    /// The code of scripts and functions. A core looks here only when it meets one for the first time.
+    /// The source code of scripts and functions. A shard reads it only on its first use of a script.
     pub scripts: Arc<Registry>,
-    /// Scripts that hold locks and have passed `busy-reply-threshold`.
+    /// Number of scripts that hold locks and have passed `busy-reply-threshold`.
     pub busy_scripts: AtomicUsize,
     pub long_scripts: LongScripts,
     /// The redirections of client-side caching.
     pub(super) routes: Routes,
-    /// Where the HTTP server connects, if there is one.
+    /// The endpoint for the HTTP server's connections, if there is an HTTP server.
     pub in_process: Option<Arc<InProcess>>,
-    /// The main thread, which starts executors.
+    /// The channel to the main thread, which starts executors.
     pub starter: mpsc::Sender<Request>,
 }
 
-/// What others may look at of one shard, in cache lines of its own.
+/// The state of one shard that others may read, in its own cache lines.
 #[repr(align(128))]
 #[derive(Default)]
 pub(super) struct PerShard {
-    /// What it is called as a core endpoint outside a cluster.
+    /// Its node id under `core-endpoints`, outside a cluster.
     pub node_id: String,
-    /// A connection is counted where it is placed before it gets there.
+    /// Number of clients, including those assigned to it and still in transit.
     pub clients: AtomicUsize,
-    /// Keys that eviction could take, as of its last look; kept only while `maxmemory` is set.
+    /// Number of evictable keys at its last check. Maintained only while `maxmemory` is set.
     pub evictable: AtomicUsize,
-    /// Changes to its data, as of a moment ago.
+    /// Number of changes to its data. May be slightly stale.
     pub changes: AtomicU64,
-    /// Replies wait there for more to be on disk.
+    /// Whether it has replies waiting for an fsync.
     pub awaits_disk: AtomicBool,
     /// Invalidations for its clients.
     pub inbox: Inbox,
@@ -139,7 +140,7 @@ impl Shared {
         self.per_shard[shard].get_or_init(|| Box::new(PerShard { node_id: random_hex(), ..PerShard::default() }))
     }
 
-    /// Changes to the data since the start, as of a moment ago.
+    /// Returns the number of changes to the data since start-up. May be slightly stale.
     pub fn changes(&self) -> u64 {
         self.per_shard.iter().filter_map(OnceLock::get).map(|shard| shard.changes.load(Ordering::Relaxed)).sum()
     }
@@ -148,7 +149,7 @@ impl Shared {
         self.active.load(Ordering::Relaxed)
     }
 
-    /// Lets the node begin on as few cores as it may, or on all that it may if it has data to load, from files or from a primary.
+    /// Starts the node on the fewest shards allowed, or on the most if it has data to load from files or a primary.
     pub fn choose_first_shards(&mut self, config: &Config, restores: bool) {
         let shards = self.first_slots.cores();
         let (least, most) = config.active_shards(shards).into_inner();
@@ -156,7 +157,7 @@ impl Shared {
         (self.active, self.first_slots) = (active.into(), SlotMap::even_over(active, shards));
     }
 
-    /// The code of each library of functions.
+    /// Returns the source code of each function library.
     pub fn library_codes(&self) -> Vec<Bytes> {
         self.scripts.libraries().codes().map(Bytes::copy_from_slice).collect()
     }
@@ -176,7 +177,7 @@ impl Shared {
         self.all_clients.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// What `maxclients` counts: clients and, as in Redis, replicas.
+    /// Returns the count that `maxclients` limits: clients and, as in Redis, replicas.
     pub fn client_count(&self) -> usize {
         self.all_clients.load(Ordering::Relaxed) + self.replicas.load(Ordering::Relaxed)
     }

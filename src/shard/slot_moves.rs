@@ -1,17 +1,19 @@
-//! Slots that change their core while the node serves, with all that hangs on their keys.
+//! Moves slots between the shards of a running node, with their keys and all state attached to them.
 //!
-//! Every core holds new commands back, and what is under way comes to its end. Then all keys of all cores are locked, and when nothing is left anywhere that
-//! was sent by the old map, segments change their tables, by pointer, every core goes by the new map, and commands go on.
+//! Every shard holds back new commands while those in flight finish. Then all keys on all shards are locked. Once no
+//! message routed by the old map remains, segments move between tables by pointer, every shard adopts the new map, and
+//! commands resume.
 //!
-//! Guarantees
-//! - no command sees half of a move; none is lost, runs twice or overtakes another one of its client
-//! - who watches, tracks or waits for a key goes on doing so; a time to live stays what it is
-//! - many keys move in several steps ([`TRANSFERS_A_STEP`]), between which clients have as much time as the last one has taken
-//! - what does not come to its end in time ([`Need`]), a snapshot, and a data set that is being loaded end the move: commands go on, and the slots that
-//!   have not moved yet stay where they are
-//! - while a long script runs, a move is refused without holding any command back
+//! Invariants
+//! - No command sees half of a move. None is lost, runs twice or overtakes another command of its client.
+//! - Clients keep watching, tracking or blocking on a moved key, and its TTL is unchanged.
+//! - Large moves run in several steps ([`TRANSFERS_PER_STEP`]). After each, clients get as much time as the step took.
+//! - A move is abandoned if work in flight does not finish in time ([`Need`]), or during a snapshot or a load. Commands
+//!   then resume, and the slots not yet moved stay where they are.
+//! - While a long script runs, a move is refused without holding back any command.
 //!
-//! One move at a time; whoever asks for another one is refused. Shards are added at such a standstill, too ([`growth`]).
+//! Only one move runs at a time, and a second request is refused. Adding shards quiesces the node in the same way
+//! ([`growth`]).
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -36,13 +38,14 @@ use crate::transaction::checkout::for_each_claim;
 use crate::transaction::waiters::{MovedQueue, Waiter};
 use crate::transaction::watch::{MovedVersions, Watched};
 
-/// Transfers (as a rule, segments of some 80 keys) that leave one core at once: a few milliseconds of standing still. One slot moves as a whole, even if it takes more.
+/// Maximum transfers (usually segments of about 80 keys) that leave one shard per step: a stall of a few milliseconds.
+/// A slot always moves whole, even if it needs more.
 const TRANSFERS_A_STEP: usize = 4 * 1024;
-/// A slot that takes more is large: the balancer leaves it where it is, if it can.
+/// A slot that needs more transfers than this is large. The balancer avoids moving it.
 const TRANSFERS_A_SLOT: usize = 2 * TRANSFERS_A_STEP;
-/// How often it is looked at least whether what is under way has ended. Where ticks are long, so is each look.
+/// Minimum number of checks for work in flight before giving up. When ticks are long, so is each check.
 const LEAST_LOOKS: usize = 3;
-/// The pause between two looks.
+/// The pause between two checks.
 const LOOK_AGAIN: Duration = Duration::from_micros(100);
 
 const MOVING: Error = Error::text("ERR slots are changing their core already");
@@ -52,32 +55,32 @@ const ENDING: Error = Error::text("ERR server is shutting down");
 /// How much a move may delay clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// An operator has asked for it.
+    /// An operator has requested the move.
     Required,
     Optional,
 }
 
 impl Need {
-    /// How long commands are held back for what is under way.
+    /// Returns how long new commands are held back while work in flight finishes.
     fn patience(self) -> Duration {
         Duration::from_millis(if self == Need::Required { 100 } else { 8 })
     }
 }
 
-/// What the node stands still for.
+/// The change that is made while the node is quiesced.
 #[derive(Clone)]
 enum Step {
-    /// The cores are to have these slots.
+    /// Adopt this slot map.
     Move(SlotMap),
     AddShards,
 }
 
-/// What keeps slots from moving; the greater, the longer.
+/// What prevents slots from moving. Later variants tend to last longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hindrance {
-    /// Commands are under way.
+    /// Commands are in flight.
     Commands,
-    /// Clients are paused, or do not read what they have asked for.
+    /// Clients are paused, or are not reading their replies.
     Clients,
     Snapshot,
     Loading,
@@ -100,37 +103,37 @@ impl Hindrance {
 enum Phase {
     #[default]
     Rest,
-    /// New commands wait for what is under way.
+    /// New commands wait while those in flight finish.
     Draining,
-    /// Keys and what hangs on them may be anywhere.
+    /// Keys and their attached state may be on any shard.
     Moving,
 }
 
-/// What one core has to do with it.
+/// Per-shard state of slot moves.
 #[derive(Default)]
 pub struct SlotMoves {
     phase: Phase,
-    /// Tasks of commands, and those of them that go by the map of this moment.
+    /// Number of running command tasks. `routed_calls` counts those that depend on the current slot map.
     pub(super) calls: usize,
     pub(super) routed_calls: usize,
-    /// Who has stopped to wait or to watch in the meantime, for their owners to be told later.
+    /// Clients that stopped blocking during the move. Like `unwatched`, reported to the keys' owners afterwards.
     pub(super) gone: Vec<Waiter>,
     pub(super) unwatched: Vec<Watched>,
 }
 
 impl SlotMoves {
-    /// New commands wait.
+    /// Returns whether new commands are held back.
     pub fn is_on(&self) -> bool {
         self.phase != Phase::Rest
     }
 
-    /// Nobody can be told now of what concerns one of its keys.
+    /// Returns whether notices to key owners must wait, because keys are in transit.
     pub(super) fn postpones(&self) -> bool {
         self.phase == Phase::Moving
     }
 }
 
-/// Gives the cores other slots. They have what `target` says when this has ended well.
+/// Moves slots between shards. On success, the slot map equals `target`.
 pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) -> Result<(), Error> {
     let (started, mut steps) = (Instant::now(), 0);
     let outcome = alone(core, async {
@@ -147,25 +150,26 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     if steps > 0 {
         let slots = core.with(|shard, _| shard.slots.clone());
         info!(
-            "Slots have changed their core in {steps} steps and {} ms: the map is {slots} now",
+            "Moved slots between shards in {steps} steps and {} ms. New slot map: {slots}",
             started.elapsed().as_millis()
         );
     }
     outcome
 }
 
-/// Lets the shards that wait for it join the node.
+/// Lets the pending shards join the node.
 pub async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
     alone(core, take_step(core, Step::AddShards, Need::Required)).await
 }
 
-/// Takes some steps, unless somebody else is doing so.
+/// Runs `steps`, unless another move is in progress.
 async fn alone(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
     let flag = |to: bool| core.with(|shard, _| shard.shared.moves_slots.swap(to, Ordering::AcqRel));
     if flag(true) {
         return Err(MOVING);
     }
-    // A step makes small allocations of many sizes on cores that may have had none. Each could fault in a huge page while all clients wait.
+    // A step makes small allocations of many sizes on executors that may have had none. Each could fault in a huge page
+    // while all clients wait.
     let small_pages = SmallPages::begin();
     let outcome = steps.await;
     drop(small_pages);
@@ -173,7 +177,7 @@ async fn alone(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> 
     outcome
 }
 
-/// The slots above [`TRANSFERS_A_SLOT`], each with its core.
+/// Returns the slots above [`LARGE_SLOT_TRANSFERS`], each with its shard.
 pub async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
     let look = |shard: &mut Shard, _: &mut ShardIo| -> Vec<_> {
         shard.data.keyspace.large_slots(TRANSFERS_A_SLOT).into_iter().map(|slot| (slot, shard.id)).collect()
@@ -181,7 +185,7 @@ pub async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
     on_all(core, look).await.concat()
 }
 
-/// The next map on the way. `None` at the end of the way.
+/// Returns the next intermediate map towards `target`, or `None` once it is reached.
 async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> {
     let now = core.with(|shard, _| shard.slots.clone());
     if now == *target {
@@ -192,13 +196,14 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
     Some(now.towards(target, slots))
 }
 
-/// Lets everything come to its end, and takes the step.
+/// Quiesces the node and takes one step.
 async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(), Error> {
-    // A script that has outlasted the patience once is unlikely to end within it, and each try would stall all clients.
+    // A script that is already older than the drain timeout is unlikely to end within it, and each attempt would stall
+    // all clients.
     if on_all(core, move |shard, _| shard.has_script_older_than(need.patience())).await.contains(&true) {
         return Err(LONG_SCRIPT);
     }
-    // What takes long anyway holds nobody up.
+    // Check for long-lasting obstacles first, without stalling any client.
     let early = find_hindrance(core, &step, None).await.filter(|found| *found > Hindrance::Commands);
     let lock = match early {
         Some(hindrance) => Err(hindrance.error()),
@@ -214,19 +219,20 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(),
         }
         core.with(|shard, io| shard.end_transaction(io, lock));
     }
-    // First what has come of the primary's stream meanwhile: clients of a replica are promised to read that.
+    // Resume the primary's stream first, because a replica's clients must see the writes that arrived meanwhile.
     ask_replication(core, Control::ResumeStream).await;
     on_all(core, |shard, io| shard.end_slot_move(io)).await;
     lock.map(drop)
 }
 
-/// Waits until nothing is under way, with new commands held back, and locks all keys; the transaction to be ended then.
+/// Holds back new commands, waits until nothing is in flight, and locks all keys. Returns the transaction that the
+/// caller must end.
 async fn stand_still(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usize, Error> {
     on_all(core, |shard, _| shard.enter_phase(Phase::Draining)).await;
-    let (until, mut looks) = (Instant::now() + need.patience(), 0);
+    let (until, mut checks) = (Instant::now() + need.patience(), 0);
     loop {
-        looks += 1;
-        // Without locks first: who had to wait for them behind this would be one more who is under way.
+        checks += 1;
+        // Check without locks first: a command that queued for them would be more work in flight.
         let mut hindrance = find_hindrance(core, step, None).await;
         if hindrance.is_none() {
             let lock = lock_all(core).await.ok_or(ENDING)?;
@@ -240,7 +246,7 @@ async fn stand_still(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<
             core.with(|shard, io| shard.end_transaction(io, lock));
         }
         match hindrance {
-            Some(hindrance) if hindrance > Hindrance::Commands || looks >= LEAST_LOOKS && Instant::now() >= until => {
+            Some(hindrance) if hindrance > Hindrance::Commands || checks >= LEAST_LOOKS && Instant::now() >= until => {
                 return Err(hindrance.error());
             }
             Some(_) | None => core.tasks.sleep(LOOK_AGAIN).await,
@@ -248,7 +254,8 @@ async fn stand_still(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<
     }
 }
 
-/// Has every core ask every other one: behind their questions nothing is left on its way between them. `holder`: the core whose task has all locks.
+/// Drains in-flight messages with an all-to-all round trip, and returns the greatest obstacle found. `holder` is the
+/// shard whose task holds all locks.
 async fn find_hindrance(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Hindrance> {
     let mut found = ask_replication(core, Control::RestStream).await.flatten();
     let ask_all = |shard: usize| {
@@ -263,7 +270,7 @@ async fn find_hindrance(core: &Rc<Core<Shard>>, step: &Step, holder: Option<Exec
     found
 }
 
-/// With everything at rest: all cores hand over what is no longer theirs, and go by the new map.
+/// Makes every shard hand over the slots it loses and adopt the new map. The node must be quiesced.
 async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
     let map = next.clone();
     on_all(core, move |shard, _| shard.widen_slots(&map)).await;
@@ -280,15 +287,15 @@ async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
     on_all(core, move |shard, _| shard.take_slots(&map)).await;
 }
 
-/// Hands over what belongs to other cores by this map.
+/// Hands over the slots that this map assigns to other shards.
 async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
     for SlotHandover { slots, to } in core.with(|shard, _| shard.slots.handovers(shard.id, map)) {
-        let belongings = core.with(|shard, _| shard.take_belongings(&slots));
-        ask(core, to, |shard, _| shard.take_in_belongings(belongings)).await;
+        let slot_data = core.with(|shard, _| shard.take_belongings(&slots));
+        ask(core, to, |shard, _| shard.take_in_belongings(slot_data)).await;
     }
 }
 
-/// The keys of some slots, and what hangs on them.
+/// The keys of some slots, with the state attached to them.
 struct Belongings {
     keys: Moving,
     queues: Vec<MovedQueue>,
@@ -298,17 +305,18 @@ struct Belongings {
 }
 
 impl Shard {
-    /// How many slots each core has.
+    /// Returns the number of slots on each shard.
     pub fn slot_counts(&self) -> Vec<usize> {
         (0..self.slots.cores()).map(|core| self.slots.slots_of(core).len()).collect()
     }
 
-    /// The work of moving all of this core's slots. A key among a replica's own expiries counts as one transfer.
+    /// Returns the transfers needed to move all of this shard's slots. Each of a replica's own expiries counts as one.
     pub(super) fn transfers(&self) -> usize {
         self.data.keyspace.transfers() + self.data.own_expiries.len()
     }
 
-    /// By how many slots the borders can move towards `target` while this core stays within [`TRANSFERS_A_STEP`]; at least by one.
+    /// Returns by how many slots the boundaries can move towards `target` while this shard stays within
+    /// [`TRANSFERS_PER_STEP`]; at least 1.
     fn longest_step(&self, target: &SlotMap) -> u16 {
         let of_handover = |SlotHandover { slots, .. }: &SlotHandover| {
             let expiries = self.data.own_expiries.in_slots(slots).take(TRANSFERS_A_STEP + 1).count();
@@ -318,7 +326,7 @@ impl Shard {
         let of_step = |slots: u16| -> usize {
             self.slots.handovers(self.id, &self.slots.towards(target, slots)).iter().map(of_handover).sum()
         };
-        // Counting costs a fifth of what moving does, so it begins with a step that fits if keys are spread evenly.
+        // Counting costs a fifth as much as moving, so start with a step that fits if keys are spread evenly.
         let even = TRANSFERS_A_STEP * 3 / 4 * self.data.keyspace.slots().len() / self.transfers().max(1);
         let mut slots = even.clamp(1, SLOTS.into()) as u16;
         let mut transfers = of_step(slots);
@@ -338,13 +346,14 @@ impl Shard {
         self.set_gates();
     }
 
-    /// Commands go on.
+    /// Resumes commands after a move.
     fn end_slot_move(&mut self, io: &mut ShardIo) {
         self.tell_postponed(io, Phase::Rest);
         io.tick_again();
     }
 
-    /// Keys are where the map says: owners are told who has stopped to wait or to watch.
+    /// Enters `phase`, in which keys match the slot map, and notifies owners of the clients that stopped blocking or
+    /// watching.
     fn tell_postponed(&mut self, io: &mut ShardIo, phase: Phase) {
         self.enter_phase(phase);
         let unwatched = std::mem::take(&mut self.slot_moves.unwatched);
@@ -354,7 +363,8 @@ impl Shard {
         }
     }
 
-    /// What is under way here, with other cores, or on behalf of them. `holder`: the core that has all locks with its one transaction.
+    /// Returns what prevents the step on this shard, including work with or for other shards. `holder` is the shard
+    /// whose single transaction holds all locks.
     fn hindrance(&self, step: &Step, holder: Option<ExecutorId>) -> Option<Hindrance> {
         if self.data.is_loading() {
             return Some(Hindrance::Loading);
@@ -366,24 +376,24 @@ impl Shard {
             Step::Move(next) => {
                 (self.batches.kept().all(|batch| self.stays(batch, next)), self.slot_moves.routed_calls)
             }
-            // Any call may have told all cores the first half of something.
+            // Any call may be halfway through a broadcast to all shards.
             Step::AddShards => (true, self.slot_moves.calls),
         };
-        // Nobody is held up for what lasts as long as others like.
+        // Do not stall clients for a condition that others can prolong indefinitely.
         if self.is_paused() || !kept_commands_stay {
             return Some(Hindrance::Clients);
         }
-        let is_still = self.transactions.locks().len() == usize::from(holder.is_some())
+        let is_idle = self.transactions.locks().len() == usize::from(holder.is_some())
             && self.transactions.are_still(usize::from(holder == Some(self.id)))
             && self.batches.are_still()
             && self.scripts.are_still()
             && !self.cluster.removal.is_running()
             && self.data.own_expiries.are_told()
             && calls == 0;
-        (!is_still).then_some(Hindrance::Commands)
+        (!is_idle).then_some(Hindrance::Commands)
     }
 
-    /// Whether all keys of some commands keep their core.
+    /// Returns whether all keys of a batch stay on their shard under the new map.
     fn stays(&self, batch: &Batch, next: &SlotMap) -> bool {
         let mut stays = true;
         for request in &batch.requests {
@@ -394,12 +404,12 @@ impl Shard {
         stays
     }
 
-    /// Keys of other cores are to come: this one has its old slots and its new ones.
+    /// Extends this shard's keyspace to both its old and its new slots, so that it can receive keys.
     fn widen_slots(&mut self, map: &SlotMap) {
         self.data.keyspace.set_slots(self.data.keyspace.slots().union(&map.slots_of(self.id)));
     }
 
-    /// From now on this core has the slots of that map, and goes by it.
+    /// Adopts a new slot map and restricts the keyspace to this shard's slots in it.
     fn take_slots(&mut self, map: &SlotMap) {
         let slots = map.slots_of(self.id);
         self.metrics.stats.counters.slot_moves += u64::from(slots != self.slots.slots_of(self.id));
@@ -418,8 +428,8 @@ impl Shard {
         }
     }
 
-    fn take_in_belongings(&mut self, belongings: Belongings) {
-        let Belongings { keys, queues, versions, readers, expiries } = belongings;
+    fn take_in_belongings(&mut self, slot_data: Belongings) {
+        let Belongings { keys, queues, versions, readers, expiries } = slot_data;
         let before = self.key_count();
         self.data.keyspace.take_in(keys);
         self.metrics.stats.counters.keys_moved_in += (self.key_count() - before) as u64;
@@ -427,7 +437,7 @@ impl Shard {
         self.caching.table.take_in(readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.take_in(queues, versions);
-        // One that became ready while clients were paused is still to be served.
+        // A key that became ready during a client pause still has to be served.
         names.into_iter().for_each(|name| self.key_changed(name.db, name.key_hash()));
         self.set_gates();
     }

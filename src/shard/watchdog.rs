@@ -1,4 +1,5 @@
-//! The service manager's watchdog. It is fed only while every executor answers, so a single one that hangs has the node restarted.
+//! Feeds the service manager's watchdog while every executor responds. A single hung executor thus gets the node
+//! restarted.
 
 use std::rc::Rc;
 
