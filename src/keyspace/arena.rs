@@ -1,19 +1,19 @@
-//! An arena of cells with stable indexes, by which segments and directories refer to each other.
+//! An arena of cells with stable indexes, which segments and directories use to refer to each other.
 //!
 //! Invariants
-//! - a cell's number is its chunk times [`CHUNK_CELLS`] plus its place; it stays the same until the cell is removed
-//! - growing moves at most one chunk's first cells (while the chunk fills for the first time) and the list of chunks, so no
-//!   insertion stalls; a chunk without cells has no memory
-//! - a chunk with a free cell is in `open` exactly once, unless it was cut off the end
+//! - A cell's number is its chunk index times [`CHUNK_CELLS`] plus its offset. It is stable until the cell is removed.
+//! - Growth moves at most the chunk list and the cells of one chunk (while that chunk first fills), so no insertion
+//!   stalls. An empty chunk holds no memory.
+//! - A chunk with a free cell is in `open` exactly once, unless it was truncated from the end.
 
-/// Cells of a chunk.
+/// Cells per chunk.
 pub const CHUNK_CELLS: usize = 256;
 const WORDS: usize = CHUNK_CELLS / u64::BITS as usize;
 
 #[derive(Debug)]
 struct Chunk<T> {
     cells: Vec<T>,
-    /// A bit for each cell in use. A cell not in use holds `T::default()`.
+    /// One bit per cell, set if the cell is in use. An unused cell holds `T::default()`.
     used: [u64; WORDS],
 }
 
@@ -58,7 +58,7 @@ impl<T: Default> Arena<T> {
         &mut self.chunks[number / CHUNK_CELLS].cells[number % CHUNK_CELLS]
     }
 
-    /// Two different cells.
+    /// Borrows two distinct cells mutably.
     pub fn pair_mut(&mut self, a: u32, b: u32) -> (&mut T, &mut T) {
         let place = |number: u32| (number as usize / CHUNK_CELLS, number as usize % CHUNK_CELLS);
         let ((chunk_a, cell_a), (chunk_b, cell_b)) = (place(a), place(b));
@@ -89,7 +89,7 @@ impl<T: Default> Arena<T> {
         (chunk_number * CHUNK_CELLS + place) as u32
     }
 
-    /// A chunk with a free cell, which is then the last in `open`.
+    /// Returns a chunk with a free cell and leaves it last in `open`.
     fn open_chunk(&mut self) -> usize {
         while let Some(&last) = self.open.last() {
             if (last as usize) < self.chunks.len() {
@@ -119,15 +119,16 @@ impl<T: Default> Arena<T> {
         cell
     }
 
-    /// Keeps the share of empty chunks low, on which `pick` depends. A chunk that is cut off stays in `open` until it is met there;
-    /// a new chunk under its number is pushed only when no open chunk is left, so it cannot be there twice.
+    /// Truncates trailing empty chunks, because `pick` needs most chunks to be non-empty. A truncated chunk stays in
+    /// `open` until `open_chunk` pops it. Its number is reused only once `open` is empty, so it never appears there
+    /// twice.
     fn drop_empty_tail(&mut self) {
         while self.chunks.last().is_some_and(Chunk::is_empty) {
             self.chunks.pop();
         }
     }
 
-    /// A used cell for a random number: mostly every cell has the same chance. `None` when the number hits an empty chunk.
+    /// Maps a random number to a used cell, nearly uniformly. Returns `None` if the number hits an empty chunk.
     pub fn pick(&self, random: u64) -> Option<u32> {
         let chunk_number = ((u128::from(random) * self.chunks.len() as u128) >> 64) as usize;
         let chunk = self.chunks.get(chunk_number)?;
@@ -137,12 +138,12 @@ impl<T: Default> Arena<T> {
         Some((chunk_number * CHUNK_CELLS + place) as u32)
     }
 
-    /// The cells of a chunk; those not in use hold the default.
+    /// Returns the cells of a chunk. Unused cells hold the default value.
     pub fn cells(&self, chunk: usize) -> &[T] {
         self.chunks.get(chunk).map_or(&[], |chunk| &chunk.cells)
     }
 
-    /// Takes any cell out, used or not; for taking the arena apart.
+    /// Removes any cell, used or not. Only for tearing the arena down.
     pub fn pop(&mut self) -> Option<T> {
         loop {
             let last = self.chunks.last_mut()?;
@@ -153,7 +154,7 @@ impl<T: Default> Arena<T> {
         }
     }
 
-    /// Bytes of the arena itself.
+    /// Returns the bytes allocated by the arena itself, excluding memory owned by the cells.
     pub fn heap_bytes(&self) -> usize {
         let cells: usize = self.chunks.iter().map(|chunk| chunk.cells.capacity() * size_of::<T>()).sum();
         cells + self.chunks.capacity() * size_of::<Chunk<T>>() + self.open.capacity() * size_of::<u32>()
@@ -172,7 +173,7 @@ mod tests {
             let mut arena = Arena::<u32>::new();
             let mut model = HashMap::new();
             let mut numbers = Vec::new();
-            // Phases of growth and of decline, so that chunks fill, empty and are cut off.
+            // Alternate between growing and shrinking, so that chunks fill, empty and get truncated.
             for (step, (insert, value)) in steps.into_iter().enumerate() {
                 let growing = step / 700 % 2 == 0;
                 if numbers.is_empty() || (insert || value % 3 == 0) == growing {

@@ -1,10 +1,12 @@
-//! Borrowed keys: how one core lends keys to another for the duration of a command or transaction.
+//! Borrowed keys: how one shard lends keys to another for the duration of a command or transaction.
 //!
-//! The owner *checks out* keys. The entry of a key that may be written is removed from its table and sent; that of a read-only key stays, and an alias is
-//! sent. The executing core keeps borrowed entries in a separate keyspace, which a [`KeyView`](super::KeyView) uses for all keys of other cores' slots.
-//! Afterwards each key is *checked in*: its current entry goes back to the owner's table.
+//! The owner *checks out* keys. If a key may be written, its entry is removed from the table and sent. If it is
+//! read-only, the entry stays and an alias is sent. The executing shard keeps borrowed entries in a separate keyspace,
+//! which a [`KeyView`](super::KeyView) uses for all keys in other shards' slots. Afterwards each key is *checked in*:
+//! its current entry returns to the owner's table.
 //!
-//! Key locks ensure that nobody else accesses a removed entry or writes an aliased one. Expiry and eviction take no locks, and skip lent entries.
+//! Key locks ensure that no other command accesses a removed entry or writes an aliased one. Expiry and eviction take
+//! no locks, and skip lent entries.
 
 use tracing::error;
 
@@ -14,20 +16,20 @@ use super::hash::{Hasher, KeyHash};
 use super::space::Keyspace;
 use crate::slots::SLOTS;
 
-/// What travels of one key.
+/// The data sent between shards for one borrowed key.
 #[derive(Debug, Default)]
 pub enum Borrowed {
-    /// No such key, or not under way.
+    /// The key does not exist, or is not in transit.
     #[default]
     None,
-    /// The entry itself.
+    /// The entry itself, removed from its owner's table.
     Moved(Entry),
-    /// One that stays with its owner, to be read.
+    /// A read-only alias of an entry that stays with its owner.
     Lent(Lent),
 }
 
 impl Keyspace {
-    /// A keyspace for visitors from all other cores.
+    /// Creates the keyspace that holds keys borrowed from all other shards.
     pub fn new_for_borrowed(&self) -> Keyspace {
         let mut borrowed = Keyspace::new(0..SLOTS, self.tables.len(), 0);
         borrowed.hasher = self.hasher.clone();
@@ -39,10 +41,10 @@ impl Keyspace {
         &self.hasher
     }
 
-    /// Hands a key of this core out; `changes`: it may be changed there. The caller holds its lock.
+    /// Checks out a key of this shard, for writing if `changes` is set. The caller holds the key's lock.
     pub fn check_out(&mut self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64, changes: bool) -> Borrowed {
         let Some(place) = self.tables[db].find(hash, key) else { return Borrowed::None };
-        // Where keys do not expire, it is the executing core's command that decides whether to see this one.
+        // If this shard does not expire keys itself, the borrowing command decides whether an expired key is visible.
         if self.expiry_mode == ExpiryMode::Own && self.remove_if_due(db, place, now_ms) {
             return Borrowed::None;
         }
@@ -55,21 +57,25 @@ impl Keyspace {
         }
     }
 
-    /// Takes back what stands under a key that could be changed, or nothing if it was removed. `was_there`: it was handed out as an entry.
+    /// Checks in a key that was checked out for writing. `visit` is its current entry, or `Borrowed::None` if it was
+    /// deleted. `was_there` is whether the key existed at checkout.
     pub fn check_in(&mut self, db: usize, hash: KeyHash, visit: Borrowed, was_there: bool) {
         self.away[db] -= usize::from(was_there);
         if let Borrowed::Moved(mut entry) = visit {
-            // It may be from a snapshot that has ended meanwhile.
+            // The mark may belong to a snapshot that has since ended.
             entry.set_mark(0);
             if let Some(place) = self.tables[db].find(hash, entry.key()) {
-                error!("a key was written while another core had it, which is a bug: '{}'", entry.key().escape_ascii());
+                error!(
+                    "a key was written while checked out to another shard, which is a bug: '{}'",
+                    entry.key().escape_ascii()
+                );
                 self.remove(db, place, hash);
             }
             self.insert(db, hash, entry);
         }
     }
 
-    /// One alias of a key is gone; with the last, the key's entry may change and go again.
+    /// Releases one alias of a key. After the last release, the entry can be modified and removed again.
     pub fn end_lending(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
         let Some(aliases) = self.lent.get_mut(&(db, hash.hash)) else { return };
         *aliases -= 1;
@@ -82,7 +88,8 @@ impl Keyspace {
         }
     }
 
-    /// Lets a visitor into this keyspace, which is one of borrowed keys. `changes`: it may be changed, created or removed here.
+    /// Adds a borrowed key to this keyspace of borrowed keys. If `changes` is set, the key may be modified, created or
+    /// deleted here.
     pub fn insert_borrowed(&mut self, db: usize, hash: KeyHash, visit: Borrowed, changes: bool) {
         self.claims.add(db, hash, changes);
         let entry = match visit {
@@ -93,31 +100,31 @@ impl Keyspace {
         self.insert(db, hash, entry);
     }
 
-    /// Takes out what stands under the key in this keyspace, which is one of borrowed keys.
+    /// Removes a key from this keyspace of borrowed keys and returns its current entry.
     pub fn remove_borrowed(&mut self, db: usize, hash: KeyHash, key: &[u8]) -> Borrowed {
         self.claims.remove(db, hash);
         let Some(place) = self.tables[db].find(hash, key) else { return Borrowed::None };
         Lent::of(self.remove(db, place, hash)).map_or_else(Borrowed::Moved, Borrowed::Lent)
     }
 
-    /// Whether a key of that hash is there, expired or not.
+    /// Returns whether a key with this hash exists, even if it has expired.
     pub fn has_hash(&self, db: usize, hash: KeyHash) -> bool {
         self.tables[db].find_hash(&self.hasher, hash).is_some()
     }
 
-    /// Removes a key of that hash if its time has passed and that is this keyspace's to do.
+    /// Removes the key with this hash if it has expired and the expiry mode allows removal.
     pub fn remove_due_hash(&mut self, db: usize, hash: KeyHash, now_ms: u64) {
         if let Some(place) = self.tables[db].find_hash(&self.hasher, hash) {
             self.remove_if_due(db, place, now_ms);
         }
     }
 
-    /// Whether a key's time has passed and it is not to be seen. Then it is removed, if that is this keyspace's to do.
+    /// Returns whether the key has expired and must be treated as absent. Removes it if the expiry mode allows.
     pub fn remove_due_key(&mut self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64) -> bool {
         self.tables[db].find(hash, key).is_some_and(|place| self.remove_if_due(db, place, now_ms))
     }
 
-    /// Adds the other's counts of hits, misses and expired keys to this one's, and clears them there.
+    /// Moves the hit, miss and expiry counters of `borrowed` into this keyspace's counters.
     pub fn absorb_stats(&mut self, borrowed: &mut Keyspace) {
         let theirs = std::mem::take(&mut borrowed.stats);
         self.stats.hits += theirs.hits;
@@ -134,7 +141,7 @@ mod tests {
 
     const NOW_MS: u64 = 1_000_000;
 
-    /// Two cores that share the slots, and the visitors on the first.
+    /// Returns two shards that split the slots, and the first shard's keyspace of borrowed keys.
     fn cores() -> (Keyspace, Keyspace, Keyspace) {
         let one = Keyspace::new(0..SLOTS / 2, 2, 7);
         let two = Keyspace::new(SLOTS / 2..SLOTS, 2, 7);
@@ -146,7 +153,7 @@ mod tests {
         space.view(0, NOW_MS, &Policy::default()).set_string(key, NewStr::Copy(value), expiry);
     }
 
-    /// `foo` belongs to the second core, `bar` to the first.
+    /// `foo` belongs to the second shard, `bar` to the first.
     #[test]
     fn a_moved_entry_is_changed_abroad_and_comes_back() {
         let (mut one, mut two, mut borrowed) = cores();
@@ -169,7 +176,7 @@ mod tests {
         assert!(one.view(0, NOW_MS, &policy).exists(b"bar"));
     }
 
-    /// Nobody watches keys of the executing core here; the owner of a visitor is told all the same.
+    /// Changes to a borrowed key are recorded for its owner even if no client watches keys on the executing shard.
     #[test]
     fn every_change_of_a_visitor_is_noted() {
         let (mut one, two, mut borrowed) = cores();
@@ -193,7 +200,7 @@ mod tests {
         assert!(one.changes.is_empty());
     }
 
-    /// A view that changes keys in each way there is.
+    /// Applies every kind of modification to `key`.
     fn change_all(view: &mut super::super::KeyView<'_>, key: &[u8]) {
         view.set_string(key, NewStr::Copy(b"1"), Expiry::None);
         assert!(view.string_bytes_mut(key, 3).is_ok_and(|bytes| bytes == b"1\0\0"));
@@ -205,7 +212,7 @@ mod tests {
         assert!(view.discard(key) && !view.exists(key));
     }
 
-    /// `foo` belongs to the second core. Whatever the first does to it without having claimed it, nothing of it lasts.
+    /// `foo` belongs to the second shard. Changes that the first shard makes without claiming the key are discarded.
     #[test]
     fn keys_that_were_not_claimed_are_out_of_reach() {
         let (mut one, mut two, mut borrowed) = cores();
@@ -216,7 +223,7 @@ mod tests {
         assert!(one.has_strays() && !one.has_strays());
         change_all(&mut one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed), b"foo");
         assert!(one.has_strays());
-        // Claimed to be read: there, or absent.
+        // Keys claimed for reading: one exists and one does not.
         borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", NOW_MS, false), false);
         let absent = two.hasher().hash(b"{foo}2");
         borrowed.insert_borrowed(0, absent, Borrowed::None, false);
@@ -227,7 +234,7 @@ mod tests {
             assert!(one.has_strays());
         }
         assert!(matches!(borrowed.remove_borrowed(0, absent, b"{foo}2"), Borrowed::None));
-        // The owner may not change what it has lent, either.
+        // The owner cannot modify a lent key either.
         change_all(&mut two.view(0, NOW_MS, &policy), b"foo");
         assert!(two.has_strays());
         assert!(matches!(borrowed.remove_borrowed(0, hash, b"foo"), Borrowed::Lent(_)));
@@ -245,7 +252,7 @@ mod tests {
         let hash = two.hasher().hash(b"foo");
         borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", NOW_MS, false), false);
         let later = NOW_MS + 10;
-        assert!(!two.view(0, later, &policy).exists(b"foo"), "its time has passed");
+        assert!(!two.view(0, later, &policy).exists(b"foo"), "the key has expired");
         assert_eq!(two.expire_some(later, 1000, |_| true).expired, 0);
         assert!(two.evict_one(&policy, later, |_| true).is_none());
         assert_eq!(two.len(0), 1);

@@ -1,12 +1,14 @@
-//! A record of key changes by commands, expiry and eviction, for WATCH, client-side caching, keyspace events and blocked clients.
+//! A log of key changes made by commands, expiry and eviction. It feeds WATCH, client-side caching, keyspace events and
+//! blocked clients.
 //!
-//! Off, it costs one branch a change. While it records, every change is noted with its key in the order it was made, and the shard
-//! takes the notes after each command. So a list is never longer than what one command touches, and what one step of expiry removes.
+//! When disabled, it costs one branch per change. When enabled, it records each change with its key, in order, and the
+//! shard drains it after every command. Its length is therefore bounded by what one command touches plus what one
+//! expiry step removes.
 
 use super::hash::KeyHash;
 use crate::base::memory::{self, Uncounted};
 
-/// The kind of a keyspace event, as `notify-keyspace-events` tells them apart.
+/// The class of a keyspace event, as selected by `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventClass {
     Generic,
@@ -25,13 +27,13 @@ pub enum EventClass {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
-    /// The key has another value or expiry than before, or came, or went.
+    /// The key was created or deleted, or its value or expiry changed.
     Modified,
-    /// Something that a keyspace event tells.
+    /// A keyspace event with its class and name.
     Event(EventClass, &'static str),
 }
 
-/// One note; its key is asked of the [`Changes`] it is in.
+/// One recorded change. Its key is stored in the enclosing [`Changes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
     pub db: u16,
@@ -41,20 +43,20 @@ pub struct Change {
     key_length: usize,
 }
 
-/// Notes in the order of what happened.
+/// Recorded changes, oldest first.
 #[derive(Debug, Default)]
 pub struct Changes {
     recording: bool,
     list: Vec<Change>,
     keys: Vec<u8>,
-    /// How many notes [`Changes::unseen`] has returned.
+    /// Number of changes that [`Changes::unseen`] has returned.
     seen: usize,
-    /// The memory of notes on evicted keys.
+    /// Memory used by the records of evicted keys.
     uncounted: Uncounted,
 }
 
 impl Changes {
-    /// Switches recording on or off. Notes that are there stay.
+    /// Turns recording on or off. Existing records are kept.
     pub fn record(&mut self, on: bool) {
         self.recording = on;
     }
@@ -69,12 +71,12 @@ impl Changes {
         self.list.is_empty()
     }
 
-    /// The memory of the notes.
+    /// Returns the bytes allocated for the records.
     pub fn bytes(&self) -> usize {
         self.list.capacity() * size_of::<Change>() + self.keys.capacity()
     }
 
-    /// Takes a note, if there is anybody to read it.
+    /// Records a change if recording is on.
     #[inline]
     pub fn note(&mut self, db: usize, hash: KeyHash, key: &[u8], what: What) {
         if self.recording {
@@ -82,7 +84,7 @@ impl Changes {
         }
     }
 
-    /// Notes that a key was evicted.
+    /// Records the eviction of a key.
     pub fn note_evicted(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
         let before = memory::thread_bytes();
         self.note(db, hash, key, What::Modified);
@@ -90,7 +92,7 @@ impl Changes {
         self.uncounted.add_since(before);
     }
 
-    /// Takes a note in any case.
+    /// Records a change even if recording is off.
     #[cold]
     pub fn push(&mut self, db: u16, hash: KeyHash, key: &[u8], what: What) {
         self.list.push(Change { db, hash, what, key_at: self.keys.len(), key_length: key.len() });
@@ -101,7 +103,7 @@ impl Changes {
         self.iter_from(0)
     }
 
-    /// The notes that were taken since the last call.
+    /// Returns the changes recorded since the previous call.
     pub fn unseen(&mut self) -> impl Iterator<Item = (&Change, &[u8])> {
         let from = std::mem::replace(&mut self.seen, self.list.len());
         self.iter_from(from)
@@ -111,7 +113,7 @@ impl Changes {
         self.list[from..].iter().map(|change| (change, &self.keys[change.key_at..change.key_at + change.key_length]))
     }
 
-    /// The notes so far, which are gone from here.
+    /// Removes and returns all recorded changes.
     pub fn take(&mut self) -> Changes {
         let empty = Changes { recording: self.recording, ..Changes::default() };
         std::mem::replace(self, empty)

@@ -1,10 +1,11 @@
-//! The keys that a command has declared (its claims), and the handling of accesses to any others.
+//! The keys that a command has declared (its claims), and the handling of accesses to undeclared keys.
 //!
-//! A command's keys are locked, and fetched from other cores, before it runs. A handler that touches an undeclared key, or writes a read-only one, has a
-//! bug. That must fail the command without ending the process or damaging data: such *stray* accesses go to a scratch keyspace, which is dropped after
-//! the command. The caller checks [`Keyspace::has_strays`] and replies with an error.
+//! A command's keys are locked, and fetched from other shards, before it runs. A handler that touches an undeclared
+//! key, or writes a read-only one, has a bug. That must fail the command without ending the process or damaging data,
+//! so such *stray* accesses go to a scratch keyspace that is dropped after the command. The caller checks
+//! [`Keyspace::take_had_strays`] and replies with an error.
 //!
-//! Accesses to the executing core's own keys are not checked, unless the key is lent to another core.
+//! Accesses to the executing shard's own keys are not checked, unless the key is lent to another shard.
 
 use hashbrown::{HashMap, HashSet};
 use tracing::error;
@@ -12,18 +13,18 @@ use tracing::error;
 use super::hash::KeyHash;
 use super::space::Keyspace;
 
-/// A key, by database and hash.
+/// Identifies a key by database and hash.
 type Name = (usize, u64);
 
-/// How a visiting key may be used.
+/// The access rights to a borrowed key.
 #[derive(Debug, Default)]
 struct Claim {
-    /// Transactions that have it here. Of one that changes there is one.
+    /// Number of transactions that have borrowed the key. Always 1 for a writable key.
     holders: usize,
     changes: bool,
 }
 
-/// The keys of other cores that are at hand, present or not.
+/// The keys currently borrowed from other shards, whether or not they exist.
 #[derive(Debug, Default)]
 pub struct Claims(HashMap<Name, Claim>);
 
@@ -53,7 +54,7 @@ impl Claims {
     }
 }
 
-/// What a command does to keys that it may not touch.
+/// Scratch space for a command's accesses to keys that it may not touch.
 #[derive(Debug)]
 pub struct Strays {
     names: HashSet<Name>,
@@ -61,24 +62,24 @@ pub struct Strays {
 }
 
 impl Keyspace {
-    /// Whether the command that has just run touched a key that it may not touch. Forgets it.
+    /// Returns whether the last command made a stray access, and discards the scratch keyspace.
     #[inline]
     pub fn has_strays(&mut self) -> bool {
         self.strays.is_some() && self.strays.take().is_some()
     }
 
-    /// Whether this keyspace of borrowed keys has the key for writing.
+    /// Returns whether this keyspace of borrowed keys holds the key for writing.
     pub fn may_change(&self, db: usize, hash: KeyHash) -> bool {
         self.claims.may_change(db, hash)
     }
 
-    /// Whether a key is one of those.
+    /// Returns whether accesses to the key are redirected to the scratch keyspace.
     #[inline]
     pub(super) fn is_stray(&self, db: usize, hash: KeyHash) -> bool {
         self.strays.as_ref().is_some_and(|strays| strays.names.contains(&(db, hash.hash)))
     }
 
-    /// The keyspace for them.
+    /// Returns the scratch keyspace, creating it if needed.
     pub(super) fn strays(&mut self) -> &mut Keyspace {
         if self.strays.is_none() {
             let mut space = self.new_for_borrowed();
@@ -87,11 +88,11 @@ impl Keyspace {
         }
         match &mut self.strays {
             Some(strays) => &mut strays.space,
-            None => unreachable!("it was made right before"),
+            None => unreachable!("the scratch keyspace was just created"),
         }
     }
 
-    /// Makes a key one of them.
+    /// Logs a stray access and redirects the key to the scratch keyspace.
     #[cold]
     pub(super) fn add_stray(&mut self, db: usize, hash: KeyHash, key: &[u8], what: &str) {
         error!("a command {what}, which is a bug: '{}' in database {db}", key.escape_ascii());

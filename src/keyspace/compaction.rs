@@ -1,23 +1,23 @@
-//! Active defragmentation: after many deletions, moves entries out of sparsely used allocator pages so that these can be returned to the system.
-//! Without it a tenth of the keys may keep all pages in use.
+//! Active defragmentation: after many deletions, moves entries out of sparsely used allocator pages so that the pages
+//! can be returned to the system. Without it, a tenth of the keys can keep every page in use.
 //!
-//! One pass visits each entry and the elements of large collections, in steps bounded by count and by bytes. It may miss entries that are inserted,
-//! or moved by a split, during the pass.
+//! One pass visits each entry and the elements of large collections, in steps bounded by count and by bytes. It may
+//! miss entries that are inserted, or moved by a split, during the pass.
 
 use super::Keyspace;
 use crate::base::memory::Moves;
 
-/// Bytes that one step moves, and one part of a value more.
+/// Limit on the bytes moved per step. A step can exceed it by one part of a value.
 const MOVED_A_STEP: usize = 256 << 10;
 
-/// How far a walk has come.
+/// The cursor of a defragmentation pass.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Compaction {
     db: usize,
-    /// Position of the segment.
+    /// Position of the current segment.
     position: u64,
     bucket: usize,
-    /// Position in the value of that entry.
+    /// Cursor within the current entry's value.
     within: u64,
     moves: Moves,
 }
@@ -29,7 +29,8 @@ impl Compaction {
 }
 
 impl Keyspace {
-    /// Goes on with a walk by so many entries, elements and segments, and a segment of elements more. Whether more is left.
+    /// Advances the pass by `budget` entries, elements and segments, overshooting by at most one segment of elements.
+    /// Returns whether work remains.
     pub fn compact_some(&mut self, walk: &mut Compaction, budget: usize) -> bool {
         let enough = Moves { seen: walk.moves.seen + budget, bytes: walk.moves.bytes + MOVED_A_STEP };
         let is_enough = |moves: &Moves| moves.seen >= enough.seen || moves.bytes >= enough.bytes;
@@ -68,7 +69,7 @@ mod tests {
     use crate::types::zset::Zset;
     use crate::types::{Collection, Object};
 
-    /// A walk over everything; how many bytes it moved.
+    /// Runs a full pass and returns the bytes moved.
     fn walk(space: &mut Keyspace) -> usize {
         let mut walk = Compaction::default();
         while space.compact_some(&mut walk, 50) {}
@@ -89,7 +90,7 @@ mod tests {
             space.view(0, 0, &policy).set_full(&name(n), list);
         }
         let kept = |n: &usize| n.is_multiple_of(11);
-        // A copy shares what it can with its original, which stays where it is.
+        // A copy shares memory with its original, and shared memory is not moved.
         let copy = space.view(0, 0, &policy).copy(&name(11));
         for n in (0..LISTS).filter(|n| !kept(n)) {
             assert!(space.view(0, 0, &policy).remove(&name(n)));
@@ -111,7 +112,7 @@ mod tests {
         }
     }
 
-    /// What is left of large collections moves, in bounded steps, and with it what is beside the elements.
+    /// The remaining elements of large collections move in bounded steps, together with their associated data.
     #[test]
     fn elements_of_large_collections_move() {
         const ELEMENTS: usize = 60_000;
@@ -149,7 +150,7 @@ mod tests {
         }
     }
 
-    /// Values of every form and size keep what they are; in the end few stand alone.
+    /// Values of every encoding and size keep their contents, and few remain on sparse pages.
     #[test]
     fn what_is_left_moves_together() {
         const KEYS: usize = 20_000;

@@ -1,33 +1,37 @@
-//! From a position to its segment: an extendible-hash directory in levels of bounded size.
+//! The multi-level extendible-hashing directory that maps a position to its segment.
 //!
-//! A directory of `bits` bits has a child for each value of those bits of the position; a segment that has fewer bits in common than
-//! the directory tells apart stands under several neighbouring children. The root doubles up to some 2^[`ROOT_BITS`] children. Where a segment must
-//! split further than that, its one child becomes a directory of its own, which doubles independently.
+//! A level with `bits` bits has one child for each value of those position bits. A segment whose depth is less than the
+//! level resolves occupies several adjacent children. The root doubles up to about 2^[`ROOT_BITS`] children. If a
+//! segment must split beyond that, its child slot becomes a subdirectory, which doubles independently.
 //!
-//! The root is a window: it has children for the positions in use only, which are one range and may become another one at both ends.
+//! The root is a window: it has children only for the range of positions in use, and that range can grow or shrink at
+//! either end.
 //!
 //! Invariants
-//! - doubling or halving copies at most 2^[`ROOT_BITS`] children of 4 bytes: microseconds, at any size of the database
-//! - evenly spread keys are found within two levels up to some 10^9 keys a shard; all keys in one slot cost further levels
-//! - the root keeps its bits while there are other levels; directories stand only under children of directories that do not double any more
-//! - `deepest` counts the children that stand alone for what is under them, beside another; when it falls to 0 the directory is halved
-//! - a segment's depth is the least at which what differs in the last of its bits has positions in use, too. So positions that are not in use take no
-//!   segments, and a segment at either end may cover some of them
+//! - Doubling or halving copies at most 2^[`ROOT_BITS`] children of 4 bytes, which takes microseconds at any database
+//!   size.
+//! - Evenly spread keys need at most two levels, up to about 10^9 keys per shard. Putting all keys in one slot adds
+//!   levels.
+//! - The root's `bits` is fixed while subdirectories exist. Only a level that can no longer double has subdirectories.
+//! - `deepest` counts the children that differ from their sibling. When it reaches 0, the level is halved.
+//! - A segment has the smallest depth at which its buddy range (the range that differs in the last bit) also contains
+//!   positions in use. Unused positions therefore need no segments, although a segment at either end may cover some.
 //!
-//! Knows positions and segment numbers only; the segments themselves are the table's.
+//! Knows only positions and segment numbers. The table owns the segments.
 //!
-//! Separate from the directory of `Dict`, whose copy-on-write would cost every write here: see [`crate::types::extendible`].
+//! Separate from the directory of `Dict`, whose copy-on-write would slow down every write here. See
+//! [`crate::types::extendible`].
 
 use std::ops::Range;
 
 use super::arena::Arena;
 use crate::types::extendible::directory_index;
 
-/// The root doubles while it has no more than half of 2^this children: 64 KiB of them.
+/// The root doubles only while it has at most 2^(`ROOT_BITS` - 1) children, so it grows to 64 KiB.
 pub const ROOT_BITS: u8 = 14;
-/// Most bits of the root, however few positions are in use: when those become more, it has a megabyte of children at worst.
+/// Maximum bits of the root, however narrow the range in use. This caps the root at 1 MiB if the range later widens.
 const MOST_ROOT_BITS: u8 = 18;
-/// Most bits of each further level: 16 KiB of children.
+/// Maximum bits of a level below the root: 16 KiB of children.
 const LEVEL_BITS: u8 = 12;
 
 const ROOT: u32 = u32::MAX;
@@ -35,13 +39,13 @@ const DIRECTORY_BIT: u32 = 1 << 31;
 
 #[derive(Debug, Default)]
 struct Level {
-    /// A segment's number, or a directory's with `DIRECTORY_BIT`.
+    /// Segment numbers, or subdirectory numbers with `DIRECTORY_BIT` set.
     children: Vec<u32>,
-    /// The place of the first of them among the 2^`bits` that there could be: 0 but in the root.
+    /// Index of the first child among the 2^`bits` possible ones. Non-zero only in the root.
     start: usize,
     deepest: u32,
     bits: u8,
-    /// Bits of the position that the levels above have consumed.
+    /// Number of position bits consumed by the levels above.
     used: u8,
 }
 
@@ -60,12 +64,12 @@ impl Level {
         self.place(position) - self.start
     }
 
-    /// Bits of the position that are told apart down to here.
+    /// Returns the number of position bits resolved by this level and those above it.
     fn reach(&self) -> u8 {
         self.used + self.bits
     }
 
-    /// The children under which a segment of that depth stands.
+    /// Returns the range of children occupied by the segment of the given depth at `position`.
     fn span(&self, position: u64, depth: u8) -> Range<usize> {
         let free = (self.reach() - depth).min(self.bits);
         let first = self.place(position) >> free << free;
@@ -73,7 +77,7 @@ impl Level {
         first.max(self.start) - self.start..end - self.start
     }
 
-    /// Tells other bits apart, or has children for other places. A place that had none gets the nearest one's.
+    /// Changes the level's bit count or its range of children. Each new child copies the nearest existing one.
     fn reshape(&mut self, bits: u8, places: Range<usize>) {
         let (start, last) = (self.start, self.start + self.children.len() - 1);
         let before =
@@ -96,21 +100,21 @@ impl Level {
     }
 }
 
-/// Where a segment stands.
+/// The location of a segment in the directory.
 struct Spot {
     level: u32,
     parent: u32,
     segment: u32,
 }
 
-/// What merging may do next to a segment.
+/// The buddy of a segment: its candidate for a merge.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Neighbour {
-    /// The segment covers everything.
+    /// The segment covers all positions and has no buddy.
     None,
-    /// What differs in the last of the segment's bits; of the same or a greater depth.
+    /// A segment in the buddy range, of equal or greater depth.
     Segment(u32),
-    /// More than one segment.
+    /// The buddy range is a subdirectory with several segments.
     Directory,
 }
 
@@ -124,7 +128,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// One segment, of depth 0, for all positions from the first to the last.
+    /// Creates a directory with one segment of depth 0 that covers `first..=last`.
     pub fn new(segment: u32, first: u64, last: u64) -> Self {
         Self { root: Level::leaf(segment, 0), levels: Arena::new(), first, last }
     }
@@ -137,7 +141,7 @@ impl Directory {
         self.last
     }
 
-    /// The segment of a position in use.
+    /// Returns the segment that covers `position`, which must be in use.
     #[inline]
     pub fn find(&self, position: u64) -> u32 {
         let mut child = self.root.children[self.root.index(position)];
@@ -169,7 +173,7 @@ impl Directory {
         if number == ROOT { &mut self.root } else { self.levels.get_mut(number) }
     }
 
-    /// The places of the positions in use in a root of so many bits.
+    /// Returns the child indexes that cover the positions in use in a root with `bits` bits.
     fn places(&self, bits: u8) -> Range<usize> {
         let place = |position: u64| directory_index(position, 0, bits);
         place(self.first)..place(self.last) + 1
@@ -190,8 +194,8 @@ impl Directory {
         self.level_mut(number).reshape(bits, places);
     }
 
-    /// Gives those positions that the segment at this one covers and that have the bit set, counted from the highest, to another segment. It is the first
-    /// bit in which any of them differ.
+    /// Splits the segment at `position`: its positions that have `bit` set go to segment `upper`. `bit` counts from the
+    /// most significant bit, and is the first bit in which the segment's positions differ.
     pub fn split(&mut self, position: u64, bit: u8, upper: u32) {
         let spot = self.spot(position);
         let mut number = spot.level;
@@ -209,18 +213,19 @@ impl Directory {
         }
     }
 
-    /// Puts a level under the child of the position, which stands for the segment alone.
+    /// Replaces the child at `position` with a new level that contains only `segment`.
     fn add_level(&mut self, number: u32, position: u64, segment: u32) -> u32 {
         let reach = self.level(number).reach();
         let added = self.levels.insert(Level::leaf(segment, reach));
-        assert!(added < DIRECTORY_BIT, "more directories than numbers");
+        assert!(added < DIRECTORY_BIT, "too many subdirectories");
         let level = self.level_mut(number);
         let index = level.index(position);
         level.children[index] = added | DIRECTORY_BIT;
         added
     }
 
-    /// The depth that a segment at a position has if it need not have more than this one.
+    /// Returns the depth, at most `depth`, that a segment at `position` needs: the greatest one whose buddy range is in
+    /// use.
     pub fn least_depth(&self, position: u64, depth: u8) -> u8 {
         let is_needed = |depth: &u8| {
             let (other, free) = (position ^ 1 << (64 - depth), u64::MAX.checked_shr((*depth).into()).unwrap_or(0));
@@ -229,7 +234,7 @@ impl Directory {
         (1..=depth).rev().find(is_needed).unwrap_or(0)
     }
 
-    /// What the segment of that depth at the position could be merged with.
+    /// Returns the merge candidate for the segment of the given depth at `position`.
     pub fn neighbour(&mut self, position: u64, depth: u8) -> Neighbour {
         self.drop_level_of_one(position, depth);
         if depth == 0 {
@@ -241,7 +246,7 @@ impl Directory {
         if other & DIRECTORY_BIT == 0 { Neighbour::Segment(other) } else { Neighbour::Directory }
     }
 
-    /// A level that one segment fills is replaced by that segment.
+    /// Replaces a level that contains a single segment with that segment.
     fn drop_level_of_one(&mut self, position: u64, depth: u8) {
         let spot = self.spot(position);
         if spot.level == ROOT || self.level(spot.level).used < depth {
@@ -260,7 +265,8 @@ impl Directory {
         }
     }
 
-    /// Puts the segment under all children that it shared with its neighbour. Both had the one depth until now, more than 0, and it has the other.
+    /// Points all children of two merged buddies to `merged`. Both had depth `before`, which is above 0, and the result
+    /// has depth `depth`.
     pub fn merge(&mut self, position: u64, before: u8, depth: u8, merged: u32) {
         let number = self.spot(position).level;
         let level = self.level_mut(number);
@@ -272,9 +278,9 @@ impl Directory {
         }
     }
 
-    // Other positions in use
+    // Changing the range of positions in use
 
-    /// Fewer positions are in use. The segments that had none of those which are left.
+    /// Shrinks the range of positions in use. Returns the segments that fall entirely outside it.
     pub fn narrow(&mut self, first: u64, last: u64) -> Vec<u32> {
         (self.first, self.last) = (first, last);
         let (places, start) = (self.places(self.root.bits), self.root.start);
@@ -297,28 +303,28 @@ impl Directory {
         segments
     }
 
-    /// More positions are in use; those that no segment covers are to be given some with [`Directory::put`].
+    /// Extends the range of positions in use. The caller must cover the new positions with [`Directory::put`].
     pub fn widen(&mut self, first: u64, last: u64) {
         (self.first, self.last) = (first, last);
         let places = self.places(self.root.bits);
         self.root.reshape(self.root.bits, places);
     }
 
-    /// Puts a segment of that depth where there was none.
+    /// Installs a segment of the given depth at positions that had none.
     pub fn put(&mut self, position: u64, depth: u8, segment: u32) {
         let span = self.root.span(position, depth);
         self.root.children[span].fill(segment);
     }
 
-    /// To be called when the positions in use have become others.
+    /// Must be called after the range of positions in use has changed.
     pub fn finish_range_change(&mut self) {
         self.root.count_deepest();
         self.halve_while_possible(ROOT);
     }
 
-    /// Bytes of all levels.
+    /// Returns the bytes allocated by all levels.
     pub fn heap_bytes(&self) -> usize {
-        // Below the root all levels together have few children beside the segments they stand for: counted by their cells.
+        // Levels below the root have few children relative to their segments, so only their arena cells are counted.
         self.root.children.capacity() * size_of::<u32>() + self.levels.heap_bytes()
     }
 }

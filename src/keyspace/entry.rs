@@ -1,26 +1,27 @@
-//! One key with its value, in one allocation behind an 8-byte tagged pointer.
+//! A keyspace entry: one key and its value in a single allocation, referenced by an 8-byte tagged pointer.
 //!
-//! The pointer: 48 bits of address, 14 hash bits, a bit for "has an expiry", and one for "lent" (shared with another core). So a table
-//! compares, moves and filters entries without touching them.
+//! The pointer holds 48 address bits, 14 hash bits, a "has expiry" bit and a "lent" bit (shared with another shard). A
+//! table can therefore compare, move and filter entries without dereferencing them.
 //!
-//! The allocation, without padding:
+//! The allocation has no padding:
 //!
 //! | bytes | |
 //! |---|---|
 //! | 4 | encoding (6 bits), mark (2 bits) and access clock (24 bits) |
 //! | 4 | key length (8 bits) and length of an inline value (24 bits), or `WIDE` |
-//! | 8 | if that is so: key length and value length, 4 bytes each |
-//! | 8 | expiry, Unix time in milliseconds; only with the pointer's bit |
+//! | 8 | only if `WIDE`: key length and value length, 4 bytes each |
+//! | 8 | only if the pointer's expiry bit is set: expiry as Unix time in milliseconds |
 //! | | key |
-//! | | value: the bytes, or 8 bytes of integer, or 8 bytes of pointer, or (at the next multiple of 8) a `Bytes` or `BytesMut` |
+//! | | value: inline bytes, an 8-byte integer or pointer, or an 8-aligned `Bytes` or `BytesMut` |
 //!
-//! A collection is bytes as well while it is small (packed: what they mean, its type knows), and else hangs off the pointer.
+//! A small collection is stored inline as packed bytes, which only its type can interpret. A large one is a pointer to
+//! an object.
 //!
 //! Invariants
-//! - the layout follows from the pointer's expiry bit and the header alone, and is exact: freeing needs no stored size
-//! - the header always describes what the block holds; a function that changes the shape leaves it true before it returns
-//! - whether it is wide is settled with the block: an entry whose value outgrows it is made anew
-//! - an integer is only ever stored for a text that is exactly that integer's decimal form
+//! - The pointer's expiry bit and the header determine the exact layout, so freeing needs no stored size.
+//! - The header always describes the block's contents. A function that changes the shape updates it before returning.
+//! - The header width is fixed at allocation. An entry whose value outgrows a narrow header is reallocated.
+//! - A string is stored as an integer only if it is exactly that integer's decimal form.
 
 mod form;
 mod layout;
@@ -46,9 +47,9 @@ pub use crate::types::packed::parse_canonical;
 
 /// A value of this size or more gets an allocation of its own, which replies share instead of copying.
 pub const SHARED_BYTES: usize = 16 << 10;
-/// Up to this length Redis keeps a string that was set whole beside its object and calls it `embstr`.
+/// Maximum length of a string for which Redis reports the encoding `embstr`, if it was set as a whole.
 pub const EMBEDDED_BYTES: usize = 44;
-/// Redis's name of the encoding of any other string.
+/// Redis's encoding name for strings that are neither `int` nor `embstr`.
 pub const RAW: &str = "raw";
 
 const ADDRESS_BITS: u32 = 48;
@@ -57,10 +58,10 @@ const EXPIRY_BIT: usize = 1 << (ADDRESS_BITS + TAG_BITS);
 const LENT_BIT: usize = 1 << (ADDRESS_BITS + TAG_BITS + 1);
 
 const CLOCK_MASK: u32 = (1 << 24) - 1;
-/// The mark, see [`Entry::mark`].
+/// Bit offset of the snapshot mark. See [`Entry::mark`].
 const MARK_SHIFT: u32 = 29;
 const MARK_MASK: u32 = 3 << MARK_SHIFT;
-/// Set on an inline value that was changed in place: OBJECT ENCODING calls it `raw` whatever its length.
+/// Set on an inline value that was modified in place. OBJECT ENCODING then reports `raw` regardless of length.
 const CHANGED: u32 = 1 << 31;
 
 /// An owned entry; dropping it frees key and value, unless it is [lent](Entry::lend).
@@ -73,12 +74,12 @@ pub struct Entry {
 unsafe impl Send for Entry {}
 
 impl Entry {
-    /// A new entry. `tag` is the key's 14 hash bits, `clock` its 24-bit access clock.
+    /// Creates a string entry. `tag` is the key's 14 hash bits, and `clock` is its 24-bit access clock.
     pub fn new(tag: u16, key: &[u8], value: NewStr<'_>, expire_at_ms: Option<u64>, clock: u32) -> Self {
         Self::shaped(tag, key, Shaped::of(value), expire_at_ms, clock)
     }
 
-    /// The same, of a collection.
+    /// Creates a collection entry. `tag` is the key's 14 hash bits, and `clock` is its 24-bit access clock.
     pub fn of_collection(
         tag: u16,
         key: &[u8],
@@ -91,7 +92,7 @@ impl Entry {
 
     #[inline]
     fn shaped(tag: u16, key: &[u8], value: Shaped<'_>, expire_at_ms: Option<u64>, clock: u32) -> Self {
-        assert!(u32::try_from(key.len()).is_ok(), "a key of {} bytes", key.len());
+        assert!(u32::try_from(key.len()).is_ok(), "key too long: {} bytes", key.len());
         let lengths = Lengths::new(key.len(), value.inline_length());
         let shape = Shape::new(lengths, expire_at_ms.is_some(), value.form());
         let layout = layout(shape.size);
@@ -100,7 +101,8 @@ impl Entry {
         let Some(block) = NonNull::new(block) else { alloc::handle_alloc_error(layout) };
         let bits = usize::from(tag) << ADDRESS_BITS | if expire_at_ms.is_some() { EXPIRY_BIT } else { 0 };
         let mut entry = Self { tagged: tag_pointer(block, bits) };
-        // SAFETY: the block has `shape`, computed from the lengths and the expiry written here; `write_value` completes it.
+        // SAFETY: the block has `shape`, computed from the lengths and the expiry written here; `write_value` completes
+        // it.
         unsafe {
             let block = entry.block();
             block.cast::<u32>().write(clock & CLOCK_MASK);
@@ -123,10 +125,11 @@ impl Entry {
         self.atomic_word().load(Ordering::Relaxed)
     }
 
-    /// The first word. Cores that share a lent entry may each set its access clock; nothing else of it changes then.
+    /// Returns the first header word. Shards that share a lent entry may each set its access clock. The other bits do
+    /// not change while it is lent.
     #[inline]
     fn atomic_word(&self) -> &AtomicU32 {
-        // SAFETY: the block starts with this word, aligned, and all access to it is atomic once the entry is made.
+        // SAFETY: the block starts with this aligned word, and all access to it after construction is atomic.
         unsafe { AtomicU32::from_ptr(self.block().cast::<u32>()) }
     }
 
@@ -137,7 +140,7 @@ impl Entry {
 
     #[inline]
     fn lengths(&self) -> Lengths {
-        // SAFETY: the header describes the block, always.
+        // SAFETY: the header always describes the block.
         unsafe { Lengths::read(self.block()) }
     }
 
@@ -146,30 +149,30 @@ impl Entry {
         Shape::new(self.lengths(), self.has_expiry(), Encoding::of(self.word()))
     }
 
-    /// The 14 hash bits, read from the pointer.
+    /// Returns the 14 hash bits stored in the pointer.
     #[inline]
     pub fn tag(&self) -> u16 {
         (self.tagged.addr().get() >> ADDRESS_BITS) as u16 & ((1 << TAG_BITS) - 1)
     }
 
-    /// Asks for the first two cache lines of the block: header, key, and the value of most.
+    /// Prefetches the first two cache lines of the block, which hold the header, the key and usually the value.
     pub fn prefetch(&self) {
         let block = self.block().cast_const();
         super::prefetch::line(block);
         super::prefetch::line(block.wrapping_add(64));
     }
 
-    /// Read from the pointer.
+    /// Returns whether the key has an expiry, without dereferencing the pointer.
     #[inline]
     pub fn has_expiry(&self) -> bool {
         self.tagged.addr().get() & EXPIRY_BIT != 0
     }
 
-    /// Unix time in milliseconds.
+    /// Returns the expiry as Unix time in milliseconds.
     #[inline]
     pub fn expire_at_ms(&self) -> Option<u64> {
         let at = || self.lengths().header_bytes();
-        // SAFETY: the bit says that the field is there.
+        // SAFETY: the expiry bit is set, so the field exists.
         self.has_expiry().then(|| unsafe { self.block().add(at()).cast::<u64>().read_unaligned() })
     }
 
@@ -177,7 +180,7 @@ impl Entry {
     pub fn key(&self) -> &[u8] {
         let lengths = self.lengths();
         let key_at = lengths.key_at(self.has_expiry());
-        // SAFETY: the key stands there in full, and the borrow keeps the block as it is.
+        // SAFETY: the whole key is stored at this offset, and the borrow prevents changes to the block.
         unsafe { std::slice::from_raw_parts(self.block().add(key_at), lengths.key) }
     }
 
@@ -186,14 +189,14 @@ impl Entry {
         Encoding::of(self.word()).kind()
     }
 
-    /// When the first field of a hash, or member of a set, expires.
+    /// Returns the earliest expiry among the fields of a hash or the members of a set.
     #[inline]
     pub fn field_expiry(&self) -> Option<u64> {
         let may_have = matches!(Encoding::of(self.word()), Encoding::PackedHash | Encoding::Hash | Encoding::Set);
         if may_have { super::field_expiry::earliest_of(self.value()) } else { None }
     }
 
-    /// The 24-bit access clock.
+    /// Returns the 24-bit access clock.
     #[inline]
     pub fn clock(&self) -> u32 {
         self.word() & CLOCK_MASK
@@ -204,20 +207,21 @@ impl Entry {
         self.set_word(self.word() & !CLOCK_MASK | clock & CLOCK_MASK);
     }
 
-    /// 0 to 3; 0 of a new entry, and otherwise what it was set to last, whatever the value has become. For snapshots.
+    /// Returns the snapshot mark, from 0 to 3. It is 0 for a new entry and survives changes to the value.
     #[inline]
     pub fn mark(&self) -> u8 {
         ((self.word() & MARK_MASK) >> MARK_SHIFT) as u8
     }
 
-    /// Not of a lent entry: another core may be setting its clock.
+    /// Sets the snapshot mark. The entry must not be lent, because another shard could be updating the clock in the
+    /// same word.
     #[inline]
     pub fn set_mark(&mut self, mark: u8) {
         debug_assert!(mark <= 3 && !self.is_lent());
         self.set_word(self.word() & !MARK_MASK | u32::from(mark) << MARK_SHIFT);
     }
 
-    /// The value of a string.
+    /// Returns the value of a string entry. Panics for other types.
     #[inline]
     pub fn string(&self) -> StrRef<'_> {
         match self.value() {
@@ -231,7 +235,7 @@ impl Entry {
     pub fn value(&self) -> ValueRef<'_> {
         let shape = self.shape();
         let form = Encoding::of(self.word());
-        // SAFETY: each arm reads what the form says is there; the borrow keeps the block as it is.
+        // SAFETY: each arm reads the type that the encoding specifies, and the borrow prevents changes to the block.
         unsafe {
             let value = self.block().add(shape.value_at);
             let inline = |value: *mut u8| std::slice::from_raw_parts(value, shape.size - shape.value_at);
@@ -250,14 +254,15 @@ impl Entry {
         }
     }
 
-    /// The object of a collection that is not packed. Panics if the entry is lent.
+    /// Returns the object of a collection that is not packed. Panics if the entry is lent.
     #[inline]
     pub fn object_mut(&mut self) -> Option<&mut Object> {
         self.assert_not_lent();
         let shape = self.shape();
         match Encoding::of(self.word()) {
             Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
-                // SAFETY: the form says that the pointer of a box stands there, which this entry owns; `&mut self` makes it exclusive.
+                // SAFETY: this encoding stores the pointer of a box that the entry owns, and `&mut self` makes the
+                // access exclusive.
                 Some(unsafe { &mut *self.block().add(shape.value_at).cast::<*mut Object>().read_unaligned() })
             }
             Encoding::Int | Encoding::Inline | Encoding::Shared | Encoding::Growing => None,
@@ -265,7 +270,7 @@ impl Entry {
         }
     }
 
-    /// Makes a large growing string shareable, which a lent one is. Nothing is copied.
+    /// Freezes a large growing string, without copying, so that it can be shared. Lending an entry requires this.
     pub fn share(&mut self) {
         if Encoding::of(self.word()) != Encoding::Growing || self.is_lent() {
             return;
@@ -276,14 +281,14 @@ impl Entry {
         }
     }
 
-    /// Another value and expiry for the same key. The block is kept when it is of the right size class.
+    /// Replaces the value and expiry with those of a string. Reuses the block if the size class is unchanged.
     #[inline]
     pub fn assign(&mut self, value: NewStr<'_>, expire_at_ms: Option<u64>) {
         self.replace(Shaped::of(value), expire_at_ms.is_some());
         self.write_expiry(expire_at_ms);
     }
 
-    /// The same, of a collection.
+    /// Replaces the value and expiry with those of a collection. Reuses the block if the size class is unchanged.
     pub fn assign_collection(&mut self, value: NewCollection<'_>, expire_at_ms: Option<u64>) {
         self.replace(value.into(), expire_at_ms.is_some());
         self.write_expiry(expire_at_ms);
@@ -296,7 +301,7 @@ impl Entry {
         self.write_expiry(at_ms);
     }
 
-    /// The bytes of the string, zero-extended to at least `min_length`, in a form that can be written to.
+    /// Returns the string as writable bytes, zero-extended to at least `min_length`.
     pub fn bytes_mut(&mut self, min_length: usize) -> &mut [u8] {
         self.assert_not_lent();
         let word = self.word();
@@ -326,7 +331,8 @@ impl Entry {
             self.replace(Shaped::Growing(text), self.has_expiry());
         }
         let shape = self.shape();
-        // SAFETY: the form is `Growing` now, so a `BytesMut` stands there; `&mut self` makes the reference exclusive.
+        // SAFETY: the encoding is `Growing` here, so the value is a `BytesMut`, and `&mut self` makes the reference
+        // exclusive.
         let text = unsafe { &mut *self.block().add(shape.value_at).cast::<BytesMut>() };
         if text.len() < min_length {
             text.resize(min_length, 0);
@@ -334,7 +340,7 @@ impl Entry {
         text
     }
 
-    /// A copy of the value; a large string is shared from then on.
+    /// Returns a copy of the value. A large string is shared instead of copied.
     pub fn shared_value(&mut self) -> Value {
         self.share();
         match self.value() {
@@ -346,7 +352,7 @@ impl Entry {
         }
     }
 
-    /// Another entry of the same key, with a copy of the value.
+    /// Returns a new entry with the same key and a copy of the value.
     pub fn duplicate(&mut self) -> Entry {
         self.share();
         let value = match self.value() {
@@ -364,7 +370,7 @@ impl Entry {
         copy
     }
 
-    /// The value alone.
+    /// Consumes the entry and returns its value.
     pub fn into_value(mut self) -> Value {
         match self.take_value() {
             Shaped::Int(number) => Value::Int(number),
@@ -377,7 +383,7 @@ impl Entry {
         }
     }
 
-    /// Redis's name of the encoding.
+    /// Returns the encoding name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         let word = self.word();
         match Encoding::of(word) {
@@ -387,20 +393,20 @@ impl Entry {
             Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {
                 match self.value() {
                     ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
-                    ValueRef::Str(_) | ValueRef::Object(_) => unreachable!("a packed form holds bytes"),
+                    ValueRef::Str(_) | ValueRef::Object(_) => unreachable!("a packed encoding holds bytes"),
                 }
             }
             Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => match self.value() {
                 ValueRef::Object(object) => object.encoding(),
-                ValueRef::Str(_) | ValueRef::Packed(..) => unreachable!("a full form holds an object"),
+                ValueRef::Str(_) | ValueRef::Packed(..) => unreachable!("a full encoding holds an object"),
             },
         }
     }
 
-    /// Bytes of all its allocations, as the allocator rounds them.
+    /// Returns the total size of the entry's allocations, rounded as the allocator rounds them.
     pub fn heap_bytes(&self) -> usize {
         let shape = self.shape();
-        // SAFETY: each arm reads what the form says is there.
+        // SAFETY: each arm reads the type that the encoding specifies.
         let own = unsafe {
             let value = self.block().add(shape.value_at);
             match Encoding::of(self.word()) {
@@ -422,16 +428,17 @@ impl Entry {
         if let Some(at_ms) = expire_at_ms {
             debug_assert!(self.has_expiry());
             let at = self.lengths().header_bytes();
-            // SAFETY: the caller has made the field be there.
+            // SAFETY: the caller has made room for the expiry field.
             unsafe { self.block().add(at).cast::<u64>().write_unaligned(at_ms) }
         }
     }
 
-    /// Moves the value out and leaves an empty inline one in a block of that size.
+    /// Moves the value out, leaving an empty inline value and shrinking the block to fit.
     fn take_value(&mut self) -> Shaped<'static> {
         self.assert_not_lent();
         let shape = self.shape();
-        // SAFETY: each arm moves out what the form says is there; `forget_value` makes the header say that nothing is left.
+        // SAFETY: each arm moves out the type that the encoding specifies, and `forget_value` then marks the value as
+        // empty.
         unsafe {
             let value = self.block().add(shape.value_at);
             let taken = match Encoding::of(self.word()) {
@@ -455,20 +462,20 @@ impl Entry {
         }
     }
 
-    /// Makes the value an empty inline one, without dropping what was there.
+    /// Replaces the value with an empty inline one, without dropping the old value.
     ///
     /// # Safety
-    /// `shape` is the present shape, and whatever the value owned was moved out or dropped.
+    /// `shape` is the current shape, and anything the value owned has been moved out or dropped.
     unsafe fn forget_value(&mut self, shape: Shape) {
         let empty = Shape::new(Lengths { value: 0, ..shape.lengths }, self.has_expiry(), Encoding::Inline);
-        // SAFETY: the block shrinks to header and key, and the header says so.
+        // SAFETY: the block shrinks to the header and key, and the header is rewritten to match.
         unsafe {
             self.resize_block(shape.size, empty.size);
             self.write_value(empty, Shaped::Inline(&[]));
         }
     }
 
-    /// Another value, with or without room for an expiry. The expiry itself is for the caller to write when room is added.
+    /// Replaces the value, and adds or removes the expiry field. If the field is added, the caller must write it.
     #[inline]
     fn replace(&mut self, value: Shaped<'_>, with_expiry: bool) {
         self.assert_not_lent();
@@ -477,8 +484,8 @@ impl Entry {
             return self.make_anew(value, with_expiry);
         };
         let new = Shape::new(lengths, with_expiry, value.form());
-        // SAFETY: the old value is dropped once; the block is as large as the larger shape while the key moves, and has the new
-        // shape when the header is written for it.
+        // SAFETY: the old value is dropped once. The block fits the larger shape while the key moves, and has the new
+        // shape when the header is written.
         unsafe {
             self.drop_owned(old);
             if new.size > old.size {
@@ -496,7 +503,7 @@ impl Entry {
         }
     }
 
-    /// The same with a wide header.
+    /// Replaces the value by reallocating the entry with a wide header.
     #[cold]
     fn make_anew(&mut self, value: Shaped<'_>, with_expiry: bool) {
         let expire_at_ms = with_expiry.then(|| self.expire_at_ms().unwrap_or_default());
@@ -505,13 +512,14 @@ impl Entry {
         *self = wide;
     }
 
-    /// Adds or removes the room for the expiry; key and value move together by 8 bytes, which keeps an aligned value aligned.
+    /// Adds or removes the expiry field. Key and value shift together by 8 bytes, which preserves the value's
+    /// alignment.
     fn shift_for_expiry(&mut self) {
         self.assert_not_lent();
         let old = self.shape();
         let new = Shape::new(old.lengths, !self.has_expiry(), Encoding::of(self.word()));
-        // SAFETY: the block is as large as the larger shape while everything behind the header moves; flipping the bit makes the
-        // pointer say what the block is.
+        // SAFETY: the block fits the larger shape while the data after the header moves. Flipping the expiry bit then
+        // makes the pointer match the block.
         unsafe {
             if new.size > old.size {
                 self.resize_block(old.size, new.size);
@@ -536,7 +544,7 @@ impl Entry {
     }
 
     /// # Safety
-    /// `old` is the block's size; the header must be made true for `new`.
+    /// `old` is the block's current size, and the caller must update the header to match `new`.
     #[inline]
     unsafe fn resize_block(&mut self, old: usize, new: usize) {
         if old == new {
@@ -548,15 +556,15 @@ impl Entry {
         self.tagged = tag_pointer(moved, self.tagged.addr().get() & !ADDRESS);
     }
 
-    /// Writes value, form and lengths.
+    /// Writes the value, its encoding and the lengths.
     ///
     /// # Safety
-    /// The block has the shape, which was made for this value, and holds no value that owns anything.
+    /// The block matches `shape`, which was computed for this value, and holds no value that owns memory.
     #[inline]
     unsafe fn write_value(&mut self, shape: Shape, value: Shaped<'_>) {
         let word = self.word() & (CLOCK_MASK | MARK_MASK) | (value.form() as u32) << Encoding::SHIFT;
         self.set_word(word);
-        // SAFETY: the caller's promise; a pointer to `Bytes` or `BytesMut` is aligned by the shape.
+        // SAFETY: guaranteed by the caller. The shape aligns the offset for a `Bytes` or `BytesMut`.
         unsafe {
             shape.lengths.write(self.block());
             let at = self.block().add(shape.value_at);
@@ -576,10 +584,10 @@ impl Entry {
     }
 
     /// # Safety
-    /// `shape` is the present shape; the value must be overwritten or the block freed next.
+    /// `shape` is the current shape. The caller must then overwrite the value or free the block.
     #[inline]
     unsafe fn drop_owned(&mut self, shape: Shape) {
-        // SAFETY: drops what the form says is there, once.
+        // SAFETY: drops the type that the encoding specifies, exactly once.
         unsafe {
             let value = self.block().add(shape.value_at);
             match Encoding::of(self.word()) {
@@ -601,7 +609,7 @@ impl Drop for Entry {
             return;
         }
         let shape = self.shape();
-        // SAFETY: the entry owns the block, which has this shape, and nothing refers to it any more: no other core does, or it would be lent.
+        // SAFETY: the entry owns the block, which has this shape. It is not lent, so no other shard refers to it.
         unsafe {
             self.drop_owned(shape);
             alloc::dealloc(self.block(), layout(shape.size));
@@ -611,7 +619,7 @@ impl Drop for Entry {
 
 #[inline]
 fn tag_pointer(block: NonNull<u8>, bits: usize) -> NonNull<u8> {
-    // Linux hands out higher addresses only to those who ask for them.
+    // Linux returns addresses above 48 bits only on explicit request.
     assert!(block.addr().get() <= ADDRESS, "an address of more than 48 bits");
     block.map_addr(|address| address | bits)
 }

@@ -82,7 +82,7 @@ fn large_values_are_shared_and_unshared() {
     assert_eq!(shared.as_ptr(), text.as_ptr());
     entry.bytes_mut(0)[0] = b'b';
     assert_eq!((text[0], text_of(&entry)[0]), (b'a', b'b'));
-    // Nobody shares it now: it becomes shareable and writable again where it is.
+    // With no other references, the string switches between shared and writable without moving.
     let at = entry.bytes_mut(0).as_ptr();
     entry.share();
     assert!(matches!(entry.string(), StrRef::Shared(shared) if shared.as_ptr() == at));
@@ -134,12 +134,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..60)
 }
 
-/// Of a length with a narrow header, or with a wide one.
+/// Generates keys with lengths for both narrow and wide headers.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![0..40usize, 250..260usize].prop_flat_map(|length| proptest::collection::vec(any::<u8>(), length))
 }
 
-/// A packed value may be larger than a narrow header can say, and smaller again.
+/// A packed value can grow beyond the limit of a narrow header and shrink again.
 #[test]
 fn a_value_outgrows_its_header() {
     let of = |length: usize| vec![b'p'; length];
@@ -209,7 +209,7 @@ proptest! {
             prop_assert_eq!((entry.key(), entry.tag(), entry.expire_at_ms(), entry.clock()), (&key[..], tag, expiry, clock));
             prop_assert!(entry.heap_bytes() >= key.len() + 8);
         }
-        // What was handed out is not changed by what came later.
+        // Values returned earlier are unaffected by later changes.
         for (value, text) in held {
             match value {
                 Value::Int(number) => prop_assert_eq!(number.to_string().into_bytes(), text),

@@ -1,9 +1,11 @@
 //! Eviction under `maxmemory`: Redis's eight policies, its access clocks, and sampling with a pool of candidates.
 //!
-//! The 24-bit clock of an entry is, under an LFU policy, the minute of the last access (16 bits) and a logarithmic counter of accesses
-//! (8 bits); under any other the second of the last access. Both wrap as Redis's do: after 45 and 194 days.
+//! Under an LFU policy, an entry's 24-bit clock holds the minute of the last access (16 bits) and a logarithmic access
+//! counter (8 bits). Under other policies it holds the second of the last access. As in Redis, they wrap after 45 and
+//! 194 days respectively.
 //!
-//! A candidate is kept as the hash of its key and the clock it was seen with. One that was removed or accessed since is passed over.
+//! A candidate stores the key's hash and its clock at sampling time. It is skipped if the key has since been removed or
+//! accessed.
 
 use super::Keyspace;
 use super::entry::Entry;
@@ -11,7 +13,7 @@ use super::hash::{Dice, KeyHash};
 use super::segment::Segment;
 use super::table::{EntryPlace, Table};
 
-/// `maxmemory-policy`.
+/// The value of `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PolicyKind {
     #[default]
@@ -37,7 +39,7 @@ impl PolicyKind {
         Self::NoEviction,
     ];
 
-    /// As `maxmemory-policy` names it.
+    /// Returns the policy's name in `maxmemory-policy`.
     pub fn name(self) -> &'static str {
         match self {
             Self::NoEviction => "noeviction",
@@ -51,7 +53,7 @@ impl PolicyKind {
         }
     }
 
-    /// Whether only keys with an expiry may go.
+    /// Returns whether only keys with an expiry may be evicted.
     pub fn is_volatile(self) -> bool {
         match self {
             Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl => true,
@@ -68,7 +70,7 @@ impl PolicyKind {
         }
     }
 
-    /// What the policy may evict.
+    /// Returns which keys the policy may evict.
     fn scope(self) -> Scope {
         match self {
             Self::NoEviction => Scope::Nothing,
@@ -128,7 +130,7 @@ enum Order {
     Random,
 }
 
-/// The directives that decide about clocks and eviction.
+/// The settings that control access clocks and eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     pub kind: PolicyKind,
@@ -136,7 +138,7 @@ pub struct Policy {
     pub samples: usize,
     /// `lfu-log-factor`.
     pub lfu_log_factor: u32,
-    /// `lfu-decay-time`, in minutes; 0: counters do not decay.
+    /// `lfu-decay-time`, in minutes. 0 disables decay.
     pub lfu_decay_time: u32,
     /// Whether commands count as accesses to their keys (CLIENT NO-TOUCH).
     pub touches: bool,
@@ -150,7 +152,7 @@ impl Default for Policy {
 
 const CLOCK_SECONDS: u64 = 1 << 24;
 const CLOCK_MINUTES: u32 = 1 << 16;
-/// The counter of a key just made, so that it has a chance to be used before it goes.
+/// Initial LFU counter of a new key, so that the key is not evicted before it can be accessed.
 const NEW_FREQUENCY: u8 = 5;
 
 fn second(now_ms: u64) -> u32 {
@@ -162,13 +164,13 @@ fn minute(now_ms: u64) -> u32 {
 }
 
 impl Policy {
-    /// The clock of a new key.
+    /// Returns the access clock for a new key.
     #[inline]
     pub(super) fn new_clock(&self, now_ms: u64) -> u32 {
         if self.kind.counts_frequency() { Self::frequency_clock(NEW_FREQUENCY, now_ms) } else { second(now_ms) }
     }
 
-    /// The clock after an access.
+    /// Returns the clock value after an access.
     #[inline]
     pub(super) fn touched(&self, clock: u32, now_ms: u64, dice: &mut Dice) -> u32 {
         if self.kind.counts_frequency() {
@@ -183,19 +185,19 @@ impl Policy {
         minute(now_ms) << 8 | u32::from(counter)
     }
 
-    /// The second of an access that many milliseconds ago.
+    /// Returns the LRU clock for an access `idle_ms` milliseconds ago.
     pub(super) fn idle_clock(idle_ms: u64, now_ms: u64) -> u32 {
         second(now_ms.saturating_sub(idle_ms))
     }
 
-    /// The counter, less one for each decay time since the last access.
+    /// Returns the LFU counter, reduced by one per decay period since the last access.
     pub(super) fn frequency(&self, clock: u32, now_ms: u64) -> u8 {
         let elapsed = minute(now_ms).wrapping_sub(clock >> 8) % CLOCK_MINUTES;
         let lost = elapsed.checked_div(self.lfu_decay_time).unwrap_or(0);
         (clock as u8).saturating_sub(u8::try_from(lost).unwrap_or(u8::MAX))
     }
 
-    /// One more access: the higher the counter, the less likely it moves.
+    /// Counts one access. The higher the counter, the less likely it is to increase.
     fn raised(&self, counter: u8, dice: &mut Dice) -> u8 {
         let above = u64::from(counter.saturating_sub(NEW_FREQUENCY));
         let one_in = above * u64::from(self.lfu_log_factor) + 1;
@@ -203,13 +205,13 @@ impl Policy {
         counter.saturating_add(u8::from(hit))
     }
 
-    /// Milliseconds since the last access, in steps of a second.
+    /// Returns the milliseconds since the last access, at a resolution of one second.
     pub(super) fn idle_ms(clock: u32, now_ms: u64) -> u64 {
         let now = u64::from(second(now_ms));
         (now + CLOCK_SECONDS - u64::from(clock)) % CLOCK_SECONDS * 1000
     }
 
-    /// Whether the entry still is what made it a candidate.
+    /// Returns whether the entry's clock or expiry is unchanged since it was sampled.
     fn still_stands(&self, candidate: &Candidate, entry: &Entry, now_ms: u64) -> bool {
         match self.kind.order() {
             Order::Idle | Order::Frequency => entry.clock() == candidate.clock,
@@ -217,7 +219,7 @@ impl Policy {
         }
     }
 
-    /// The higher, the sooner the entry goes.
+    /// Returns the eviction score. Entries with higher scores are evicted first.
     fn score(&self, entry: &Entry, now_ms: u64) -> u64 {
         match self.kind.order() {
             Order::Idle => Self::idle_ms(entry.clock(), now_ms),
@@ -228,11 +230,11 @@ impl Policy {
     }
 }
 
-/// Candidates kept between evictions.
+/// Number of candidates kept between evictions.
 const POOL: usize = 16;
-/// Entries taken from one segment; keys of one hash tag stand together, so a sample comes from several places.
+/// Maximum samples per segment. Keys with the same hash tag are adjacent, so a sample must span several segments.
 const SAMPLES_OF_A_SEGMENT: usize = 3;
-/// Rounds of sampling that may bring nothing valid before eviction gives up and the next call goes on.
+/// Maximum sampling rounds without a valid candidate before eviction gives up until the next call.
 const ROUNDS: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
@@ -243,10 +245,10 @@ struct Candidate {
     db: u32,
 }
 
-/// What eviction remembers between calls.
+/// Eviction state kept between calls.
 #[derive(Debug, Default)]
 pub struct Sampler {
-    /// By rising score.
+    /// Candidates in ascending order of score.
     pool: Vec<Candidate>,
     kind: PolicyKind,
     next_db: usize,
@@ -271,11 +273,11 @@ impl Sampler {
     }
 }
 
-/// A key that was evicted; freed when this is dropped.
+/// An evicted key. Dropping this frees its memory.
 #[derive(Debug)]
 pub struct Evicted {
     pub db: usize,
-    /// Bytes that dropping it frees.
+    /// Bytes freed when this is dropped.
     pub bytes: usize,
     entry: Entry,
 }
@@ -287,9 +289,14 @@ impl Evicted {
 }
 
 impl Keyspace {
-    /// Takes the best of some candidates out, by the policy; `may_go` says whether nobody has a key locked. `None` when there is nothing to evict in
-    /// this shard.
-    pub fn evict_one(&mut self, policy: &Policy, now_ms: u64, may_go: impl Fn(KeyHash) -> bool) -> Option<Evicted> {
+    /// Samples keys and evicts the best candidate under the policy. `is_unlocked` returns whether a key is unlocked.
+    /// Returns `None` if this shard has nothing to evict.
+    pub fn evict_one(
+        &mut self,
+        policy: &Policy,
+        now_ms: u64,
+        is_unlocked: impl Fn(KeyHash) -> bool,
+    ) -> Option<Evicted> {
         let scope = policy.kind.scope();
         if self.sampler.kind != policy.kind {
             self.sampler.clear();
@@ -299,8 +306,8 @@ impl Keyspace {
             return None;
         }
         let (db, place) = match policy.kind.order() {
-            Order::Random => (0..ROUNDS).find_map(|_| self.pick_any(scope, &may_go))?,
-            Order::Idle | Order::Frequency | Order::Expiry => self.pick_best(policy, scope, now_ms, &may_go)?,
+            Order::Random => (0..ROUNDS).find_map(|_| self.pick_any(scope, &is_unlocked))?,
+            Order::Idle | Order::Frequency | Order::Expiry => self.pick_best(policy, scope, now_ms, &is_unlocked)?,
         };
         let hash = self.hasher.hash(self.tables[db].entry(place).key());
         let entry = self.remove(db, place, hash);
@@ -310,8 +317,8 @@ impl Keyspace {
         Some(Evicted { db, bytes: entry.heap_bytes(), entry })
     }
 
-    /// A random key in scope, databases taking turns.
-    fn pick_any(&mut self, scope: Scope, may_go: &impl Fn(KeyHash) -> bool) -> Option<(usize, EntryPlace)> {
+    /// Picks a random key in scope, visiting the databases round-robin.
+    fn pick_any(&mut self, scope: Scope, is_unlocked: &impl Fn(KeyHash) -> bool) -> Option<(usize, EntryPlace)> {
         for _ in 0..self.tables.len() {
             let db = self.sampler.next_db % self.tables.len();
             self.sampler.next_db = db + 1;
@@ -319,10 +326,10 @@ impl Keyspace {
             if scope.size(table) > 0 {
                 let number = pick_segment(table, &mut self.dice, scope)?;
                 let bucket = sample(table.segment(number), &mut self.dice, scope).next()?;
-                // One that is locked, or lent to another core, cannot go now.
+                // A key that is locked, or lent to another shard, cannot be evicted.
                 let place = EntryPlace { segment: number, bucket };
                 let entry = table.entry(place);
-                return (!entry.is_lent() && may_go(self.hasher.hash(entry.key()))).then_some((db, place));
+                return (!entry.is_lent() && is_unlocked(self.hasher.hash(entry.key()))).then_some((db, place));
             }
         }
         None
@@ -333,7 +340,7 @@ impl Keyspace {
         policy: &Policy,
         scope: Scope,
         now_ms: u64,
-        may_go: &impl Fn(KeyHash) -> bool,
+        is_unlocked: &impl Fn(KeyHash) -> bool,
     ) -> Option<(usize, EntryPlace)> {
         for _ in 0..ROUNDS {
             for db in 0..self.tables.len() {
@@ -345,7 +352,7 @@ impl Keyspace {
                 let Some(place) = table.find_hash(&self.hasher, candidate.hash) else { continue };
                 let entry = table.entry(place);
                 let stands = scope.takes(entry) && policy.still_stands(&candidate, entry, now_ms);
-                if stands && !entry.is_lent() && may_go(candidate.hash) {
+                if stands && !entry.is_lent() && is_unlocked(candidate.hash) {
                     return Some((db, place));
                 }
             }
@@ -358,7 +365,7 @@ impl Keyspace {
         let wanted = policy.samples.max(1).min(scope.size(table));
         let most = if table.segments() == 1 { wanted } else { SAMPLES_OF_A_SEGMENT };
         let mut sampled = 0;
-        // A segment in scope brings at least one, so this ends.
+        // Each segment in scope yields at least one sample, so the loop terminates.
         while sampled < wanted {
             let Some(number) = pick_segment(table, &mut self.dice, scope) else { return };
             let segment = table.segment(number);
@@ -377,7 +384,7 @@ impl Keyspace {
     }
 }
 
-/// A segment that has something in scope.
+/// Picks a segment with at least one key in scope.
 fn pick_segment(table: &Table, dice: &mut Dice, scope: Scope) -> Option<u32> {
     match table.pick_segment(dice) {
         Some(number) if scope.has(table.segment(number)) => Some(number),
@@ -386,7 +393,7 @@ fn pick_segment(table: &Table, dice: &mut Dice, scope: Scope) -> Option<u32> {
     }
 }
 
-/// The buckets in scope from a random one on, around the end.
+/// Iterates over the buckets in scope, starting at a random one and wrapping around.
 fn sample<'a>(segment: &'a Segment, dice: &mut Dice, scope: Scope) -> impl Iterator<Item = usize> + 'a {
     let buckets = segment.len();
     let start = dice.below(buckets);

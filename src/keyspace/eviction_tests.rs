@@ -55,7 +55,7 @@ fn the_idle_go_first() {
     let gone = evict(&mut space, &policy(kind), 1000, 4_000_000);
     let old = gone.iter().filter(|n| **n < 1500).count();
     assert!(old > 900, "{old} of 1000");
-    // The other half of the time a plain random choice would be that young.
+    // A purely random choice would often pick keys this recent.
     assert!(gone.iter().filter(|n| **n > 3000).count() < 10);
 }
 

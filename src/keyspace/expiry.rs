@@ -1,10 +1,9 @@
-//! Key expiry: lazily on access, and by the active expiry cycle.
-//! `shard/data/upkeep.rs` runs the cycle.
+//! Key expiry, both lazy (on access) and by the active expiry cycle, which `shard/data/upkeep.rs` runs.
 //!
-//! A key is due once now is *later* than its expiry, as in Redis.
+//! As in Redis, a key is *due* (expired) once the current time is strictly later than its expiry.
 //!
-//! The cycle walks the segments of all databases in the order of positions and goes on where it stopped. It pays nothing for a
-//! database in which nothing can be due (`next_due_ms`), and one comparison for such a segment (`earliest_ms`).
+//! The cycle walks the segments of all databases in position order and resumes where it stopped. It skips a database in
+//! which nothing can be due (`next_due_ms`), and spends one comparison on such a segment (`earliest_ms`).
 
 use super::Keyspace;
 use super::changes::{Changes, EventClass, What};
@@ -14,34 +13,34 @@ use super::segment::NEVER;
 use super::table::{EntryPlace, Table};
 use crate::slots::SLOTS;
 
-/// What a step of the active cycle did.
+/// The result of one step of the active expiry cycle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpireProgress {
     /// Keys removed.
     pub expired: usize,
-    /// Fields of hashes removed.
+    /// Hash fields removed.
     pub fields: usize,
-    /// Segments passed and entries looked at: what counts against the budget.
+    /// Segments and entries examined, which count against the budget.
     pub steps: usize,
-    /// All databases were passed to their end, and nothing else can be due now.
+    /// Whether all databases were scanned to the end and nothing else can be due.
     pub complete: bool,
 }
 
-/// What becomes of a key whose time has passed.
+/// How expired keys are treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExpiryMode {
-    /// It is removed once it is met.
+    /// An expired key is removed when it is encountered.
     #[default]
     Own,
-    /// Nobody sees it, but it stays: for the reading commands of a replica, where only the primary removes keys.
+    /// An expired key is invisible but not removed. For reads on a replica, where only the primary removes keys.
     Hidden,
-    /// It is a key as any other: for the commands that come from the primary.
+    /// An expired key is treated as live. For commands replicated from the primary.
     Ignored,
 }
 
-/// Weight of the past in the stale share: Redis's figure also forgets by a twentieth a cycle.
+/// Weight of the previous value in the moving average of stale keys. As in Redis, each cycle contributes 1/20.
 const STALE_MEMORY: u64 = 19;
-/// How many entries of a database [`Keyspace::estimate_due`] reads, so that it does not stall a large shard.
+/// Maximum entries per database that [`Keyspace::estimate_due`] reads, so that it does not stall a large shard.
 const DUE_SAMPLE_ENTRIES: usize = 8192;
 
 #[inline]
@@ -50,7 +49,7 @@ pub(super) fn is_due(at_ms: u64, now_ms: u64) -> bool {
 }
 
 impl Entry {
-    /// Whether the key's time has passed.
+    /// Returns whether the key has expired.
     #[inline]
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         self.expire_at_ms().is_some_and(|at_ms| is_due(at_ms, now_ms))
@@ -58,7 +57,8 @@ impl Entry {
 }
 
 impl Keyspace {
-    /// Estimates how many keys are due but still there, as on a replica without its primary. Exact for small databases.
+    /// Estimates how many expired keys are still stored, as on a replica that has lost its primary. Exact for small
+    /// databases.
     pub fn estimate_due(&self, now_ms: u64) -> usize {
         let estimate = |table: &Table| {
             let (mut entries, mut volatile, mut due) = (0, 0, 0);
@@ -75,15 +75,15 @@ impl Keyspace {
         self.tables.iter().filter(|table| is_due(table.next_due_ms, now_ms)).map(estimate).sum()
     }
 
-    /// Removes due keys, if that is this keyspace's to do, for some `budget` steps (a segment passed or an entry looked at). `may_go` says whether
-    /// nobody has a key locked; one that is stays until the next time.
-    pub fn expire_some(&mut self, now_ms: u64, budget: usize, may_go: impl Fn(KeyHash) -> bool) -> ExpireProgress {
+    /// Removes expired keys for about `budget` steps (segments or entries examined), if the expiry mode allows.
+    /// `is_unlocked` returns whether a key is unlocked. Locked keys are left for a later call.
+    pub fn expire_some(&mut self, now_ms: u64, budget: usize, is_unlocked: impl Fn(KeyHash) -> bool) -> ExpireProgress {
         let mut progress = ExpireProgress::default();
         if self.expiry_mode != ExpiryMode::Own {
             return ExpireProgress { complete: true, ..progress };
         }
-        // At most half of the steps, lest keys wait for fields.
-        let no_fields_left = self.expire_due_fields(now_ms, budget / 2, &may_go, &mut progress);
+        // Fields get at most half of the budget, so that they cannot starve key expiry.
+        let no_fields_left = self.expire_due_fields(now_ms, budget / 2, &is_unlocked, &mut progress);
         let mut looked_at = 0;
         let mut idle_dbs = 0;
         while idle_dbs < self.tables.len() && progress.steps < budget {
@@ -94,11 +94,11 @@ impl Keyspace {
                 continue;
             }
             idle_dbs = 0;
-            looked_at += self.expire_segment(db, now_ms, &may_go, &mut progress);
+            looked_at += self.expire_segment(db, now_ms, &is_unlocked, &mut progress);
         }
         progress.complete = idle_dbs == self.tables.len() && no_fields_left;
         self.stats.expired += progress.expired as u64;
-        // A complete pass that had nothing to look at has found no stale keys.
+        // A complete pass that examined nothing counts as finding no stale keys.
         if looked_at > 0 || progress.complete {
             let share = progress.expired as u64 * 10_000 / looked_at.max(1) as u64;
             let past = self.stats.expired_stale_basis_points;
@@ -107,12 +107,12 @@ impl Keyspace {
         progress
     }
 
-    /// Passes one segment. The number of its keys with an expiry, if they were looked at.
+    /// Expires the due keys of the next segment. Returns the number of keys with an expiry that it examined.
     fn expire_segment(
         &mut self,
         db: usize,
         now_ms: u64,
-        may_go: &impl Fn(KeyHash) -> bool,
+        is_unlocked: &impl Fn(KeyHash) -> bool,
         progress: &mut ExpireProgress,
     ) -> usize {
         let table = &mut self.tables[db];
@@ -129,13 +129,13 @@ impl Keyspace {
             let segment = table.segment(number);
             looked_at = segment.volatile();
             progress.steps += looked_at;
-            let goes = |entry: &Entry| {
-                // One that is lent to another core stays until it is back.
-                entry.is_due(now_ms) && !entry.is_lent() && may_go(self.hasher.hash(entry.key()))
+            let can_expire = |entry: &Entry| {
+                // An entry lent to another shard stays until it is returned.
+                entry.is_due(now_ms) && !entry.is_lent() && is_unlocked(self.hasher.hash(entry.key()))
             };
-            let due = |bucket: &usize| segment.get(*bucket).is_some_and(goes);
+            let due = |bucket: &usize| segment.get(*bucket).is_some_and(can_expire);
             let due: Vec<usize> = (0..segment.len()).filter(due).collect();
-            // From the last on, since a removal moves the last entry into the gap.
+            // Iterate in reverse, because a removal moves the last entry into the gap.
             for bucket in due.iter().rev() {
                 let place = EntryPlace { segment: number, bucket: *bucket };
                 self.before_change(db, place);
@@ -159,7 +159,7 @@ impl Keyspace {
         match table.behind(last) {
             Some(next) => table.walk_at = next,
             None => {
-                // The walk has seen every segment, and what came meanwhile was added to its minimum.
+                // The walk has seen every segment, and its minimum includes the expiries set in the meantime.
                 table.next_due_ms = table.walk_earliest_ms;
                 table.walk_at = 0;
                 self.expiry_db = (db + 1) % self.tables.len();
@@ -168,8 +168,8 @@ impl Keyspace {
         looked_at
     }
 
-    /// Whether the entry is not to be seen, as its time has passed. Then it is removed if that is this keyspace's to do, unless it is lent to another
-    /// core and has to stay until it is back.
+    /// Returns whether the entry has expired and must be treated as absent. Removes it if the expiry mode allows and it
+    /// is not lent to another shard.
     #[inline]
     pub(super) fn remove_if_due(&mut self, db: usize, place: EntryPlace, now_ms: u64) -> bool {
         match self.tables[db].entry(place).expire_at_ms() {
@@ -190,7 +190,7 @@ impl Keyspace {
         }
     }
 
-    /// Removes the key of that hash if its time was `at_ms`, which has passed, whatever becomes of other keys.
+    /// Removes the key with this hash if its expiry equals `at_ms`, a time in the past, regardless of the expiry mode.
     pub fn expire_at(&mut self, db: usize, hash: KeyHash, at_ms: u64) {
         if let Some(place) = self.tables[db].find_hash(&self.hasher, hash)
             && self.tables[db].entry(place).expire_at_ms() == Some(at_ms)
@@ -279,7 +279,7 @@ mod tests {
     fn an_expiry_set_behind_the_walk_is_not_forgotten() {
         let mut space = filled(20_000, |n| Expiry::AtMs(10_000 + n as u64));
         let policy = Policy::default();
-        // The walk stands somewhere in the middle of the first database.
+        // Stop the walk in the middle of the first database.
         assert!(!space.expire_some(15_000, 200, |_| true).complete);
         for n in 19_000..19_300 {
             assert!(space.view(n % 3, 0, &policy).set_expire_at_ms(format!("key:{n}").as_bytes(), Some(14_000)));
@@ -305,11 +305,11 @@ mod tests {
         let mut space = filled(3, |n| Expiry::AtMs(1000 + n as u64));
         let policy = Policy { kind: super::super::PolicyKind::AllKeysRandom, ..Policy::default() };
         assert!(!space.view(0, 2000, &policy).exists(b"key:0"));
-        assert_eq!(removals(&mut space), [], "nobody wants to know");
+        assert_eq!(removals(&mut space), [], "recording is off");
         space.log_removals(true);
         assert!(!space.view(1, 2000, &policy).exists(b"key:1"));
         space.view(0, 0, &policy).set_string(b"key:3", NewStr::Int(1), Expiry::AtMs(1000));
-        // Replaced after its time, it was gone in between: its expiry is not kept, and must not be on replicas.
+        // An expired key is deleted before it is overwritten, so its expiry is not kept, here or on replicas.
         space.view(0, 2000, &policy).set_string(b"key:3", NewStr::Int(2), Expiry::Keep);
         assert_eq!(space.view(0, 2000, &policy).expire_at_ms(b"key:3"), Some(None));
         assert_eq!(removals(&mut space), [(1, "key:1".into()), (0, "key:3".into())]);
@@ -319,7 +319,7 @@ mod tests {
         assert_eq!(removals(&mut space), [(0, "key:3".into())]);
         space.view(0, 0, &policy).set_string(b"key:4", NewStr::Int(1), Expiry::None);
         assert!(space.view(0, 0, &policy).remove(b"key:4"));
-        assert_eq!(removals(&mut space), [], "a command's own doing");
+        assert_eq!(removals(&mut space), [], "a command's deletions are not recorded");
     }
 
     #[test]
@@ -332,7 +332,8 @@ mod tests {
             let mut borrowed = space.new_for_borrowed();
             space.set_expiry_mode(mode);
             space.log_removals(true);
-            // On its way the time passes. The slots of `space` are all, so the borrowed key is looked for where borrowed keys are.
+            // The key expires in transit. `space` owns all slots, so the test reads the keyspace of borrowed keys
+            // directly.
             borrowed.insert_borrowed(0, hash, other.check_out(0, hash, b"key:0", 0, true), true);
             let _ = space.view(0, 2000, &policy).with_borrowed(&mut borrowed);
             assert_eq!(borrowed.view(0, 2000, &policy).exists(b"key:0"), seen);
@@ -365,7 +366,7 @@ mod tests {
         let hash = space.hasher().hash(key);
         assert!(space.remove_due_key(db, hash, key, 2000));
         let visit = space.check_out(db, hash, key, 2000, true);
-        assert!(matches!(visit, super::super::Borrowed::Moved(_)), "it must not be left behind");
+        assert!(matches!(visit, super::super::Borrowed::Moved(_)), "the expired entry must be checked out too");
         space.check_in(db, hash, visit, true);
         space.set_expiry_mode(ExpiryMode::Ignored);
         {

@@ -1,5 +1,6 @@
-//! Reading the keys of some slots in all databases at once, for a migration to another node. Keys whose time has passed are included: their deletion
-//! is still to come in the journal.
+//! Reads the keys of a slot range from all databases at once, for migration to another node.
+//!
+//! Expired keys are included, because their deletion follows later in the journal.
 
 use std::ops::ControlFlow;
 
@@ -7,8 +8,9 @@ use super::entry::Entry;
 use super::{Keyspace, ValueRef, first_position, slot_at};
 
 impl Keyspace {
-    /// Visits position, database, key, value and expiry in the order of positions. It starts at `from`, which is in one of this keyspace's slots, and
-    /// ends with `last_slot` or before the next slot of another core. Returns the last position that it has covered, or what `visit` breaks with.
+    /// Calls `visit` with the position, database, key, value and expiry of each key, in position order. Starts at
+    /// `from`, which must be in a slot of this keyspace, and stops after `last_slot` or before the next slot of another
+    /// shard. Returns the last position covered, or the value that `visit` breaks with.
     pub fn export_range(
         &self,
         mut from: u64,
@@ -39,7 +41,7 @@ impl Keyspace {
         }
     }
 
-    /// Visits database, value and expiry of a key in each database that has it.
+    /// Calls `visit` with the database, value and expiry of `key` for each database that contains it.
     pub fn export_key(&self, key: &[u8], mut visit: impl FnMut(usize, ValueRef<'_>, Option<u64>)) {
         let hash = self.hasher.hash(key);
         for (db, table) in self.tables.iter().enumerate() {

@@ -1,13 +1,14 @@
-//! Expiry of hash fields: lazily when a command accesses the hash, and by the active expiry cycle.
-//! Members of sets expire by the same code: "hash" and "field" stand for "set" and "member" too.
+//! Expiry of hash fields, both lazy (when a command accesses the hash) and by the active expiry cycle. The same code
+//! expires set members, so "hash" and "field" also mean "set" and "member" here.
 //!
 //! Each table has an index of its hashes with expiring fields, ordered by earliest deadline ([`FieldExpiries`]).
 //!
 //! Invariants
-//! - such a hash is in the index with a deadline no later than its earliest field expiry
-//! - a stale index entry (the hash is gone, or its deadline has changed) is dropped when it is reached
+//! - A hash with expiring fields is indexed under a deadline no later than its earliest field expiry.
+//! - A stale index entry (the hash is gone, or its deadline has changed) is dropped when it is reached.
 //!
-//! As with keys, fields are deleted only under [`ExpiryMode::Own`]. Reads skip expired fields, except for commands from a primary.
+//! As with keys, fields are deleted only under [`ExpiryMode::Own`]. Reads skip expired fields, except for commands from
+//! a primary.
 
 use std::collections::BTreeSet;
 
@@ -22,15 +23,15 @@ use crate::types::hash::{Hash, compact};
 use crate::types::set::Set;
 use crate::types::{Collection, Object};
 
-/// Fields that a command takes out of the hash it came for, beside those that it names.
+/// Maximum expired fields that a command removes from the hash it accesses, in addition to the fields it names.
 pub(super) const FIELDS_ON_THE_WAY: usize = 256;
 
-/// The hashes of a table that have fields which expire.
+/// The index of a table's hashes that have expiring fields.
 #[derive(Debug)]
 pub(super) struct FieldExpiries {
-    /// Earliest expiry, slot and hash of each.
+    /// The earliest field expiry, the slot and the key hash of each indexed key.
     expiries: BTreeSet<(u64, u16, u64)>,
-    /// That of the first; [`NEVER`] if there is none.
+    /// The earliest deadline in `expiries`, or [`NEVER`] if it is empty.
     earliest_ms: u64,
 }
 
@@ -49,13 +50,13 @@ impl FieldExpiries {
         self.expiries.is_empty()
     }
 
-    /// Whether fields may have expired by now.
+    /// Returns whether any field may have expired by `now_ms`.
     #[inline]
     pub fn any(&self, now_ms: u64) -> bool {
         is_due(self.earliest_ms, now_ms)
     }
 
-    /// The earliest expiry of a hash has changed.
+    /// Updates the index after the earliest field expiry of a hash has changed.
     #[inline]
     pub fn note(&mut self, hash: KeyHash, before: Option<u64>, after: Option<u64>) {
         if before != after {
@@ -74,7 +75,7 @@ impl FieldExpiries {
         self.earliest_ms = self.expiries.first().map_or(NEVER, |deadline| deadline.0);
     }
 
-    /// Takes the first deadline out if its time has passed.
+    /// Removes and returns the first index entry if its deadline has passed.
     fn pop(&mut self, now_ms: u64) -> Option<KeyHash> {
         if !self.any(now_ms) {
             return None;
@@ -84,13 +85,13 @@ impl FieldExpiries {
         Some(KeyHash { slot, hash })
     }
 
-    /// Frees some `budget` expiries of a table that nobody uses any more. Whether more are left.
+    /// Frees up to `budget` index entries of a discarded table. Returns whether any may remain.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         (0..budget).all(|_| self.expiries.pop_first().is_some())
     }
 }
 
-/// When the first field of a value expires, which may be any.
+/// Returns the earliest field or member expiry of a value of any type.
 #[inline]
 pub(super) fn earliest_of(value: ValueRef<'_>) -> Option<u64> {
     match value {
@@ -101,7 +102,7 @@ pub(super) fn earliest_of(value: ValueRef<'_>) -> Option<u64> {
     }
 }
 
-/// Names of fields, one behind the other.
+/// Field names, concatenated in one buffer.
 #[derive(Default)]
 struct Names {
     bytes: Vec<u8>,
@@ -127,7 +128,8 @@ enum Left {
     None,
 }
 
-/// Takes expired fields out of an entry's hash: up to `budget` of the earliest, and the `named` ones; of a packed one all.
+/// Removes expired fields from an entry's hash: up to `budget` of the earliest, plus those in `named`. A packed hash
+/// loses all its expired fields.
 fn take_expired<'n>(
     entry: &mut Entry,
     now_ms: u64,
@@ -169,8 +171,8 @@ fn take_expired<'n>(
 }
 
 impl Keyspace {
-    /// Takes expired fields out of the hash at a place, and the key with the last of them, if that is this keyspace's to do: up to `budget` of
-    /// the earliest, and the `named` ones. How many went.
+    /// Removes expired fields from the hash at `place`, if the expiry mode allows: up to `budget` of the earliest, plus
+    /// those in `named`. Deletes the key if it becomes empty. Returns the number of fields removed.
     pub(super) fn expire_fields<'n>(
         &mut self,
         db: usize,
@@ -183,7 +185,7 @@ impl Keyspace {
         let entry = self.tables[db].entry(place);
         let before = entry.field_expiry();
         let due = before.is_some_and(|at_ms| is_due(at_ms, now_ms));
-        // One that is lent to another core stays as it is until it is back.
+        // An entry lent to another shard cannot change until it is returned.
         if !due || self.expiry_mode != ExpiryMode::Own || entry.is_lent() {
             return 0;
         }
@@ -204,7 +206,7 @@ impl Keyspace {
                 self.changes.note(db, hash, entry.key(), What::Event(EventClass::Generic, "del"));
             }
         }
-        // Also when the time is the same: the active cycle has taken the deadline out.
+        // Reinsert even if the deadline is unchanged, because the active cycle has popped it.
         table.field_expiries.replace(hash, before, after);
         if left == Left::None {
             drop(table.remove(place, hash));
@@ -212,28 +214,28 @@ impl Keyspace {
         gone.ends.len()
     }
 
-    /// The active cycle: takes out fields that have expired, for some `budget` steps, of hashes that nobody has locked. Whether none is left that
-    /// is due.
+    /// Runs the active cycle for fields: removes expired fields from unlocked hashes for about `budget` steps. Returns
+    /// whether no due fields remain.
     pub(super) fn expire_due_fields(
         &mut self,
         now_ms: u64,
         budget: usize,
-        may_go: &impl Fn(KeyHash) -> bool,
+        is_unlocked: &impl Fn(KeyHash) -> bool,
         progress: &mut ExpireProgress,
     ) -> bool {
-        let mut put_off = Vec::new();
+        let mut deferred = Vec::new();
         let mut complete = true;
         for db in 0..self.tables.len() {
             while progress.steps < budget
                 && let Some(hash) = self.tables[db].field_expiries.pop(now_ms)
             {
                 progress.steps += 1;
-                // Its slot may be another core's by now.
+                // The slot may have moved to another shard.
                 if !self.slots.contains(hash.slot) {
                     continue;
                 }
                 let Some(place) = self.tables[db].find_hash(&self.hasher, hash) else { continue };
-                let most = if may_go(hash) { budget - progress.steps + 1 } else { 0 };
+                let most = if is_unlocked(hash) { budget - progress.steps + 1 } else { 0 };
                 let gone = match most {
                     0 => 0,
                     _ => self.expire_fields(db, place, hash, now_ms, most, std::iter::empty()),
@@ -241,12 +243,12 @@ impl Keyspace {
                 progress.steps += gone;
                 progress.fields += gone;
                 if gone == 0 {
-                    put_off.push((db, hash, self.tables[db].entry(place).field_expiry()));
+                    deferred.push((db, hash, self.tables[db].entry(place).field_expiry()));
                 }
             }
             complete &= !self.tables[db].field_expiries.any(now_ms);
         }
-        for (db, hash, at_ms) in put_off {
+        for (db, hash, at_ms) in deferred {
             self.tables[db].field_expiries.note(hash, None, at_ms);
         }
         complete

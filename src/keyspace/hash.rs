@@ -1,13 +1,13 @@
-//! Key hashing: the slot, the seeded hash, and the 64-bit *position* made of both, which orders all keys of a node.
+//! Key hashing: the slot, the seeded hash, and the 64-bit *position* that combines them and orders all keys of a node.
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline};
 
 use crate::slots::{self, SLOT_BITS};
 pub use crate::types::dice::Dice;
 
-/// Bits of the hash that an entry's tag carries; the others are in its position, so tag and position are independent.
+/// Number of hash bits in an entry's tag. The position uses the other bits, so tag and position are independent.
 pub const TAG_BITS: u32 = 14;
-/// Bits of a position below the slot.
+/// Number of position bits below the slot bits.
 pub const BELOW_SLOT_BITS: u32 = u64::BITS - SLOT_BITS;
 
 /// A key's slot and hash.
@@ -18,7 +18,7 @@ pub struct KeyHash {
 }
 
 impl KeyHash {
-    /// Where the key stands among all: by slot, then by hash. SCAN walks in this order.
+    /// Returns the key's position, which orders keys by slot and then by hash. SCAN iterates in this order.
     #[inline]
     pub fn position(self) -> u64 {
         first_position(self.slot) | self.hash >> TAG_BITS
@@ -30,19 +30,19 @@ impl KeyHash {
     }
 }
 
-/// The lowest position of a slot.
+/// Returns the lowest position in a slot.
 #[inline]
 pub fn first_position(slot: u16) -> u64 {
     u64::from(slot) << BELOW_SLOT_BITS
 }
 
-/// The slot that a position lies in.
+/// Returns the slot that contains a position.
 #[inline]
 pub fn slot_at(position: u64) -> u16 {
     (position >> BELOW_SLOT_BITS) as u16
 }
 
-/// The seeded hash of this process. Unguessable seeds keep clients from choosing keys that collide.
+/// The process's seeded key hasher. An unguessable seed keeps clients from choosing keys that collide.
 #[derive(Clone, Debug)]
 pub struct Hasher {
     secrets: RapidSecrets,
@@ -58,7 +58,7 @@ impl Hasher {
         self.hash_in_slot(key, slots::slot_of(key))
     }
 
-    /// For a key whose slot is already known.
+    /// Hashes a key whose slot is already known.
     #[inline]
     pub fn hash_in_slot(&self, key: &[u8], slot: u16) -> KeyHash {
         KeyHash { slot, hash: rapidhash_v3_micro_inline::<true, false>(key, &self.secrets) }

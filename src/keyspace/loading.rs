@@ -1,6 +1,6 @@
-//! A data set that is loaded beside the live one and replaces it when complete.
+//! Loading of a dataset next to the live one, which it replaces when complete.
 //!
-//! Expired keys are loaded too; normal expiry deals with them afterwards.
+//! Expired keys are loaded too. Normal expiry removes them afterwards.
 
 use super::entry::Entry;
 use super::eviction::Policy;
@@ -12,7 +12,7 @@ use crate::rdb::Access;
 use crate::slots::SlotSet;
 use crate::types::Object;
 
-/// All databases of one shard, filled key by key.
+/// A dataset being loaded: all databases of one shard, filled key by key.
 #[derive(Debug)]
 pub struct Incoming {
     slots: SlotSet,
@@ -20,7 +20,7 @@ pub struct Incoming {
     hasher: Hasher,
 }
 
-/// The key is there already.
+/// Error: the key already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Duplicate;
 
@@ -29,7 +29,7 @@ impl Incoming {
         self.tables.len()
     }
 
-    /// Whether keys of that slot belong here.
+    /// Returns whether this shard owns the slot.
     pub fn has_slot(&self, slot: u16) -> bool {
         self.slots.contains(slot)
     }
@@ -39,12 +39,12 @@ impl Incoming {
         self.hasher.hash(key)
     }
 
-    /// Brings close what inserting these keys touches.
+    /// Prefetches the memory that inserting these keys will touch.
     pub fn prefetch(&self, db: usize, keys: &[KeyHash]) {
         self.tables[db].prefetch(keys);
     }
 
-    /// Puts a key whose slot belongs here.
+    /// Inserts a string key. This shard must own its slot.
     #[inline]
     pub fn insert(
         &mut self,
@@ -58,7 +58,7 @@ impl Incoming {
         self.insert_new(db, hash, key, || Entry::new(hash.tag(), key, value, expire_at_ms, clock))
     }
 
-    /// The same, of a collection.
+    /// Inserts a collection key. This shard must own its slot.
     pub fn insert_collection(
         &mut self,
         db: usize,
@@ -87,7 +87,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Lets `add` put further elements into the collection at a key: a packed one is no longer. `None` if there is none.
+    /// Calls `add` to append elements to the collection at `key`, unpacking it first if it is packed. Returns `None` if
+    /// there is no such collection.
     pub fn extend<R>(
         &mut self,
         db: usize,
@@ -111,14 +112,14 @@ impl Incoming {
         Some(result)
     }
 
-    /// For a data set that nobody wants after all.
+    /// Discards the dataset, returning it as garbage for the caller to free.
     pub fn into_garbage(self) -> Garbage {
         Garbage::new(self.tables)
     }
 }
 
 impl Policy {
-    /// The access clock of a key that was written down with that.
+    /// Returns the access clock for a key that was saved with the given access information.
     pub fn loaded_clock(&self, access: Access, now_ms: u64) -> u32 {
         match access {
             Access::IdleSeconds(seconds) if !self.kind.counts_frequency() => {
@@ -131,7 +132,7 @@ impl Policy {
 }
 
 impl Keyspace {
-    /// An empty data set to be loaded for this keyspace.
+    /// Creates an empty dataset to load for this keyspace.
     pub fn incoming(&self) -> Incoming {
         Incoming {
             slots: self.slots.clone(),
@@ -140,7 +141,8 @@ impl Keyspace {
         }
     }
 
-    /// Takes a loaded data set over in constant time. What was there before is for the caller to free. No entry is away or lent.
+    /// Switches to a loaded dataset in constant time, and returns the old one for the caller to free. No entry may be
+    /// checked out.
     pub fn adopt(&mut self, incoming: Incoming) -> Garbage {
         debug_assert!(self.away.iter().all(|away| *away == 0) && self.lent.is_empty());
         debug_assert_eq!(self.slots, incoming.slots);
@@ -188,7 +190,7 @@ mod tests {
         assert_eq!(space.len(1), 1000);
     }
 
-    /// The active cycle comes for a field that was not among the first of its hash.
+    /// The active cycle also expires fields that were added to a hash by a later `extend`.
     #[test]
     fn fields_that_come_later_expire_in_time() {
         let mut space = Keyspace::new(0..SLOTS, 1, 7);
@@ -211,7 +213,7 @@ mod tests {
         assert_eq!(space.stats().expired_fields, 1);
     }
 
-    /// A replica that sends a snapshot itself gets a new data set: what it sends is the old one.
+    /// A replica that loads a new dataset while it sends a snapshot keeps sending the old dataset.
     #[test]
     fn a_snapshot_goes_on_over_what_was_there() {
         let mut space = Keyspace::new(0..SLOTS, 1, 7);

@@ -1,18 +1,18 @@
 //! The keyspace of one shard: all keys of its slots, in all databases.
 //!
-//! What it promises
-//! - no operation stalls: an insertion moves the entries of one segment at most (112), a directory doubles in microseconds,
-//!   flushed data is dropped in steps of the caller's size
-//! - an expired value is never shown; expired keys go at first sight, or when the active cycle comes by (what a replica does instead, says
-//!   [`ExpiryMode`])
-//! - a walk in the order of positions (SCAN, KEYS, DIGEST) meets whatever is present from its start to its end, at least once
-//! - a snapshot is what was there at one moment, at the price of one branch a write while none runs
-//! - overhead of 30 bytes or less a key, over key and value bytes
+//! Invariants
+//! - No operation stalls. An insertion moves at most one segment's entries (112), a directory doubles in microseconds,
+//!   and flushed data is freed in steps whose size the caller chooses.
+//! - An expired value is never visible. Expired keys are removed on first access or by the active cycle. See
+//!   [`ExpiryMode`] for replicas.
+//! - A walk in position order (SCAN, KEYS, DIGEST) visits every key that exists throughout the walk at least once.
+//! - A snapshot captures a single point in time. While none runs, this costs one branch per write.
+//! - The overhead per key is at most 30 bytes beyond the key and value.
 //!
-//! From the outside in: [`Keyspace`] holds a `Table` for each database; a table is a `Directory` over `Segment`s; a segment is a small
-//! table of `Entry` pointers; an entry is one allocation. Commands see none of that but a [`KeyView`].
+//! A [`Keyspace`] holds one `Table` per database. A table is a `Directory` of `Segment`s, a segment is a small table of
+//! `Entry` pointers, and an entry is one allocation. Commands see only a [`KeyView`].
 //!
-//! A keyspace is bound to the thread that made it. Knows nothing of commands, connections or replication.
+//! A keyspace is bound to the thread that created it. Knows nothing about commands, connections or replication.
 
 mod arena;
 mod borrowed;

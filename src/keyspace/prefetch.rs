@@ -1,22 +1,23 @@
-//! Bringing the entries of several keys into the cache at once, before the commands that want them run.
+//! Batched prefetching of entries into the CPU cache, before the commands that need them run.
 //!
-//! A look-up in a large table waits for memory four times in a row: the segment, its fingerprints, its entry pointer, the entry. For one key
-//! these waits cannot overlap; for the keys of a pipeline they can. Each pass here asks for the next line of every key and waits for none.
+//! A lookup in a large table has four dependent cache misses: the segment, its fingerprints, the entry pointer and the
+//! entry. They cannot overlap for one key, but they can across the keys of a pipeline. Each pass prefetches the next
+//! cache line for every key without waiting for any.
 
 use super::{KeyHash, Keyspace};
 pub(super) use crate::base::prefetch::line;
 
-/// Keys whose waits overlap: a core has about so many loads under way at most, and their lines fit the first-level cache.
+/// Keys prefetched per batch. A CPU has about this many loads in flight at most, and their lines fit in the L1 cache.
 pub(super) const AT_ONCE: usize = 16;
 
 impl Keyspace {
-    /// The place of a key of that slot among all, to be given to [`Keyspace::prefetch`] and `KeyView::know`.
+    /// Hashes a key of a known slot, for use with [`Keyspace::prefetch`] and `KeyView::hint_hash`.
     #[inline]
     pub fn hash(&self, key: &[u8], slot: u16) -> KeyHash {
         self.hasher.hash_in_slot(key, slot)
     }
 
-    /// Brings the entries of these keys of a database close, as far as they exist. Changes nothing.
+    /// Prefetches the entries of those `keys` that exist in the database. Changes nothing.
     pub fn prefetch(&self, db: usize, keys: &[KeyHash]) {
         if let Some(table) = self.tables.get(db) {
             table.prefetch(keys);

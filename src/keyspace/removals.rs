@@ -1,30 +1,32 @@
-//! A record of the keys, hash fields and set members deleted by expiry or eviction, so that the deletions can be propagated to replicas.
+//! A record of the keys, hash fields and set members deleted by expiry or eviction, so that the deletions can be
+//! propagated to replicas.
 //!
-//! Disabled, it costs one branch per removal. Enabled, it is drained after each command and each step of expiry or eviction, which bounds its length.
+//! Disabled, it costs one branch per removal. Enabled, it is drained after each command and each step of expiry or
+//! eviction, which bounds its length.
 
 use super::Kind;
 
-/// Notes in the order of the removals.
+/// Recorded removals, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Removals {
     on: bool,
     names: Vec<u8>,
-    /// Database of each, what it is, and where its name ends in `names`.
+    /// The database, the kind, and the end offset in `names` of each record.
     list: Vec<(u16, What, usize)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum What {
     Key,
-    /// A hash that has lost the fields that follow.
+    /// A hash. The following `Field` records are its removed fields.
     Hash,
-    /// The same of a set and its members.
+    /// A set. The following `Field` records are its removed members.
     Set,
     Field,
 }
 
 impl Removals {
-    /// Whether notes are taken. Turned off, those that are there are dropped.
+    /// Turns recording on or off. Turning it off drops the existing records.
     pub(super) fn turn(&mut self, on: bool) {
         self.on = on;
         if !on {
@@ -49,7 +51,7 @@ impl Removals {
         }
     }
 
-    /// Notes that a hash has lost fields, or a set members.
+    /// Records the removal of fields from a hash or members from a set.
     pub(super) fn note_fields<'a>(
         &mut self,
         db: usize,
@@ -68,7 +70,7 @@ impl Removals {
         self.list.push((db as u16, what, self.names.len()));
     }
 
-    /// Calls `f` with database and words of the command that does the same.
+    /// Calls `f` with the database and arguments of the DEL, HDEL or SREM that replays each removal.
     pub fn for_each_command(&self, mut f: impl FnMut(usize, &[&[u8]])) {
         let (mut from, mut words) = (0, Vec::new());
         for (at, (db, what, end)) in self.list.iter().enumerate() {

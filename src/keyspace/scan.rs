@@ -1,62 +1,63 @@
-//! Walks in the order of positions: SCAN, KEYS, DIGEST.
+//! Cursor-based iteration over keys in position order, for SCAN, KEYS and DIGEST.
 //!
-//! The cursor is the position to go on from, so a walk needs no memory of its own and splits and merges between calls change
-//! nothing: what is present from start to end has one position, and every position is passed once.
+//! The cursor is the position to resume from, so a walk is stateless and unaffected by splits and merges between calls.
+//! A key has a fixed position, and every position is passed once.
 //!
-//! Guarantees
-//! - a walk stops only at positions that a client's cursor can express ([`cursor_of`]); the keys between two such
-//!   positions come together
-//! - any number is a valid cursor: below the shard's range it means the start, above it the end
-//! - a call visits `count` entries and those with the last one's cursor, and one segment's worth of hashing more
+//! Invariants
+//! - A walk stops only at positions that a client's cursor can express ([`cursor_of`]). Keys between two such positions
+//!   are returned together.
+//! - Any number is a valid cursor. Below the shard's range it means the start, and above it the end.
+//! - A call visits `count` entries plus those that share the last entry's cursor, and hashes at most one more segment.
 //!
-//! Shards share the cursor space: a walk of the node changes the shard wherever the slots do, at a [`first_position`](super::first_position).
+//! Shards share the cursor space. A walk over the node switches shards at slot boundaries, at a
+//! [`first_position`](super::first_position).
 
 use super::entry::Entry;
 use super::{Keyspace, Kind, slot_at};
 use crate::slots::SLOTS;
 
-/// Where a walk goes on.
+/// Where a walk resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// A cursor of this shard; never 0.
+    /// A cursor within this shard. Never 0.
     At(u64),
-    /// Everything that was asked of this shard was visited.
+    /// This shard's part of the requested range is complete.
     End,
 }
 
-/// A key that a walk has met.
+/// A key visited by a scan.
 pub struct Met<'a> {
     pub key: &'a [u8],
     pub kind: Kind,
-    /// Its time has passed: nobody is to see it any more.
+    /// Whether the key has expired and must be hidden from clients.
     pub is_due: bool,
 }
 
-/// Segments without a visit that a call passes before it returns, for each entry it was asked for.
+/// Number of empty segments that a call may skip, per requested entry, before it returns.
 const EMPTY_SEGMENTS_PER_ENTRY: usize = 10;
 
-/// Bits of the cursor that a client gets: the slot and 32 bits of the hash. Clients keep cursors in doubles, which are
-/// exact below 2^53, and Lua and PHP print doubles with 14 digits, which are exact below 2^46.
+/// Width of a client's cursor: the slot and 32 bits of the hash. Clients store cursors in doubles, which are exact
+/// below 2^53, and Lua and PHP print doubles with 14 digits, which are exact below 2^46.
 const CURSOR_BITS: u32 = 46;
 const DROPPED_BITS: u32 = u64::BITS - CURSOR_BITS;
 
-/// The cursor that a client gets for a position at which a walk has stopped.
+/// Returns the client's cursor for the position at which a walk stopped.
 pub fn cursor_of(position: u64) -> u64 {
     position >> DROPPED_BITS
 }
 
-/// The position at which a client's cursor resumes a walk. A number that is too large for a cursor means the end.
+/// Returns the position at which a client's cursor resumes a walk. An oversized cursor maps to the end.
 pub fn position_of(cursor: u64) -> u64 {
     cursor.saturating_mul(1 << DROPPED_BITS)
 }
 
 impl Keyspace {
-    /// Visits some `count` entries from the cursor on.
+    /// Visits about `count` entries, starting at `cursor`.
     pub fn scan(&self, db: usize, cursor: u64, count: usize, now_ms: u64, emit: impl FnMut(Met<'_>)) -> Next {
         self.scan_below(db, cursor, SLOTS, count, now_ms, emit)
     }
 
-    /// The same in the slots below `end`.
+    /// Visits about `count` entries, starting at `cursor` and stopping before slot `end`.
     pub fn scan_below(
         &self,
         db: usize,
@@ -91,7 +92,7 @@ impl Keyspace {
             }
             for group in sorted.chunk_by(|a, b| cursor_of(a.0) == cursor_of(b.0)) {
                 let start = position_of(cursor_of(group[0].0));
-                // A group that starts before this segment has been visited in part.
+                // A group that starts before this segment is already partly visited, so the walk cannot stop at it.
                 if left == 0 && start >= from {
                     return Next::At(start);
                 }

@@ -101,7 +101,7 @@ fn slots_are_counted_and_listed() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Keys from a number on come, or go.
+    /// Adds a range of numbered keys. `Delete` removes such a range.
     Add(usize, usize),
     Delete(usize, usize),
     Scan(usize),
@@ -124,7 +124,7 @@ fn name(n: usize) -> String {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Whatever is there from the start of a scan to its end is returned; nothing is returned that never was there.
+    /// A scan returns every key that exists from its start to its end, and no key that never existed.
     #[test]
     fn keeps_the_guarantee(seed: u64, steps in steps()) {
         let mut space = Keyspace::new(0..SLOTS, 1, seed);

@@ -1,24 +1,26 @@
-//! A segment of the keyspace's hash table: the entries of one range of positions, and the unit of splitting, merging, scanning and sampling.
+//! A segment of the keyspace's hash table: the entries of one range of positions, and the unit of splitting, merging,
+//! scanning and sampling.
 //!
-//! The table is two arrays: the entries, and a byte of each one's tag. A look-up compares 16 bytes at a time with the key's, at most
-//! seven times, and then the rest of the tag in the pointer, so that it touches hardly any entry but the right one. That takes 9 bytes an
-//! entry and half a step of slack, where a hash table of 2^n buckets takes between 10 and 21.
+//! A segment is two arrays: the entries, and a one-byte fingerprint of each entry's tag. A lookup compares 16
+//! fingerprints at a time, at most seven times, and then checks the full tag in the pointer, so it rarely dereferences
+//! a wrong entry. This takes 9 bytes per entry plus half a growth step of slack, whereas a hash table with 2^n buckets
+//! takes 10 to 21.
 //!
 //! Invariants
-//! - at most [`MAX_SEGMENT_LEN`] entries, except where all of them have one position and no bit is left to split by
-//! - both arrays have the same length; `fingerprints[i]` is the fingerprint of `entries[i]`
-//! - growing, shrinking and merging touch no entry
-//! - `earliest_ms` is not later than the earliest expiry in here, and is `NEVER` without any
+//! - A segment has at most [`MAX_SEGMENT_LEN`] entries, unless they all have the same position and cannot be split.
+//! - Both arrays have the same length, and `fingerprints[i]` is the fingerprint of `entries[i]`.
+//! - Growing, shrinking and merging dereference no entry.
+//! - `earliest_ms` is no later than the segment's earliest expiry, and is `NEVER` if there is none.
 //!
-//! Separate from the segment of `Dict`: this one has expiry bounds and a snapshot version, which every set and hash would pay for, and allocates
-//! fingerprints as it fills, where that one has all 112 inline.
+//! Separate from the segment of `Dict`. This type has expiry bounds and a snapshot version, which every set and hash
+//! would pay for, and it allocates fingerprints on demand instead of keeping all 112 inline.
 
 use super::entry::Entry;
 use super::hash::Hasher;
 use super::prefetch;
 use crate::types::extendible::{MAX_SEGMENT_LEN, STEP, capacity_for, matches, should_shrink};
 
-/// No expiry.
+/// The timestamp that stands for "no expiry".
 pub const NEVER: u64 = u64::MAX;
 
 #[derive(Debug)]
@@ -26,13 +28,13 @@ pub struct Segment {
     entries: Vec<Entry>,
     fingerprints: Vec<u8>,
     pub earliest_ms: u64,
-    /// For snapshot epochs.
+    /// Snapshot epoch. A snapshot with a higher epoch has yet to write this segment.
     pub version: u64,
-    /// Of [`summand`] over the entries, so that a table can count a whole segment in or out.
+    /// Sum of [`capped_expiry`] over the entries, so that a table can add or subtract a whole segment.
     expiry_sum_ms: u64,
-    /// Entries with an expiry.
+    /// Number of entries with an expiry.
     volatile: u32,
-    /// Bits of the position that all entries have in common.
+    /// Number of leading position bits that all entries share.
     pub depth: u8,
 }
 
@@ -50,7 +52,8 @@ impl Default for Segment {
     }
 }
 
-/// What an expiry adds to the sums behind the average TTL. It is capped at some 140 000 years, so that the sum of a segment fits 64 bits.
+/// Returns an expiry's contribution to the sums used for the average TTL. It is capped at about 140,000 years so that a
+/// segment's sum fits in 64 bits.
 #[inline]
 pub fn summand(at_ms: u64) -> u64 {
     at_ms.min(1 << 52)
@@ -80,13 +83,13 @@ impl Segment {
         self.expiry_sum_ms
     }
 
-    /// The bucket of the key.
+    /// Returns the bucket that holds `key`.
     #[inline]
     pub fn find(&self, tag: u16, key: &[u8]) -> Option<usize> {
         self.find_by(tag, |entry| entry.key() == key)
     }
 
-    /// The bucket of the first entry with that tag that the predicate accepts.
+    /// Returns the bucket of the first entry that has this tag and satisfies `accept`.
     #[inline]
     pub fn find_by(&self, tag: u16, mut accept: impl FnMut(&Entry) -> bool) -> Option<usize> {
         self.find_fingerprint(tag, |bucket| {
@@ -95,7 +98,7 @@ impl Segment {
         })
     }
 
-    /// The first bucket with the tag's fingerprint that the predicate accepts.
+    /// Returns the first bucket that has the tag's fingerprint and satisfies `accept`.
     #[inline]
     fn find_fingerprint(&self, tag: u16, mut accept: impl FnMut(usize) -> bool) -> Option<usize> {
         let mut accept_of = |first: usize, mut bits: u32| {
@@ -118,7 +121,7 @@ impl Segment {
         if rest.is_empty() {
             return None;
         }
-        // The rest is compared together with what stands before it, and that left out.
+        // Compare the tail as a full chunk that overlaps the previous one, and mask out the overlap.
         if let Some(last) = self.fingerprints.last_chunk::<STEP>() {
             let seen = STEP - rest.len();
             return accept_of(self.len() - STEP, matches(last, fingerprint(tag)) & (u32::MAX << seen));
@@ -127,14 +130,15 @@ impl Segment {
         same.map(|(bucket, _)| bucket).find(|&bucket| accept_of(bucket, 1).is_some())
     }
 
-    /// Asks for the fingerprints.
+    /// Prefetches the fingerprints.
     #[inline]
     pub fn prefetch_fingerprints(&self) {
         prefetch::line(self.fingerprints.as_ptr());
         prefetch::line(self.fingerprints.as_ptr().wrapping_add(64));
     }
 
-    /// Asks for the pointers to all entries with the tag's fingerprint: for one key in seven, the first of them is another key's.
+    /// Prefetches the pointers of all entries with the tag's fingerprint. For one key in seven, the first match is a
+    /// false positive.
     #[inline]
     pub fn prefetch_pointers(&self, tag: u16) {
         self.find_fingerprint(tag, |bucket| {
@@ -143,7 +147,7 @@ impl Segment {
         });
     }
 
-    /// Asks for the first entry with that tag.
+    /// Prefetches the first entry with this tag.
     #[inline]
     pub fn prefetch_entry(&self, tag: u16) {
         self.find_by(tag, |entry| {
@@ -170,12 +174,12 @@ impl Segment {
         self.entries
     }
 
-    /// For what touches neither keys nor expiries.
+    /// Iterates mutably. The caller must not change keys or expiries.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
         self.entries.iter_mut()
     }
 
-    /// Puts an entry whose key is not there. Its bucket.
+    /// Inserts an entry whose key is absent, and returns its bucket.
     #[inline]
     pub fn insert(&mut self, entry: Entry) -> usize {
         if self.entries.len() == self.entries.capacity() {
@@ -194,7 +198,7 @@ impl Segment {
         self.entries.push(entry);
     }
 
-    /// Makes the arrays for so many entries, at least as many as there are.
+    /// Resizes the arrays to hold `len` entries, which must be at least the current number.
     #[cold]
     fn resize(&mut self, len: usize) {
         let capacity = capacity_for(len);
@@ -205,7 +209,7 @@ impl Segment {
         self.fingerprints.shrink_to(capacity);
     }
 
-    /// Takes the entry of a bucket out. The last entry takes its bucket; the others stay where they are.
+    /// Removes the entry in a bucket. The last entry moves into the gap, and the others stay in place.
     #[inline]
     pub fn take(&mut self, bucket: usize) -> Option<Entry> {
         if bucket >= self.len() {
@@ -219,7 +223,7 @@ impl Segment {
         Some(entry)
     }
 
-    /// Counts an entry that has got an expiry.
+    /// Updates the statistics for an entry that gained an expiry.
     #[inline]
     pub fn note_expiry(&mut self, at_ms: u64) {
         self.volatile += 1;
@@ -227,7 +231,7 @@ impl Segment {
         self.earliest_ms = self.earliest_ms.min(at_ms);
     }
 
-    /// Counts an entry that has lost its expiry. The bound stays valid, only less tight.
+    /// Updates the statistics for an entry that lost its expiry. `earliest_ms` remains a valid lower bound.
     #[inline]
     pub fn forget_expiry(&mut self, at_ms: u64) {
         self.expiry_sum_ms -= summand(at_ms);
@@ -250,13 +254,14 @@ impl Segment {
         }
     }
 
-    /// The bits of a position that its entries do not have in common.
+    /// Returns a mask of the position bits that can differ between the segment's entries.
     #[inline]
     pub fn free_bits(&self) -> u64 {
         u64::MAX.checked_shr(self.depth.into()).unwrap_or(0)
     }
 
-    /// Gives the entries whose position has the bit set, counted from the highest, to a new segment. It is the first that they do not have in common.
+    /// Moves the entries whose position has `bit` set into a new segment. `bit` counts from the most significant bit,
+    /// and is the first bit that the entries need not share.
     pub fn split(&mut self, hasher: &Hasher, bit: u8) -> Segment {
         debug_assert!(self.len() <= MAX_SEGMENT_LEN && bit >= self.depth);
         self.entries.iter().for_each(Entry::prefetch);
@@ -287,7 +292,7 @@ impl Segment {
         upper
     }
 
-    /// Takes all entries of a neighbour in. Its depth is the caller's to say.
+    /// Absorbs all entries of a neighbouring segment. The caller sets the new depth.
     pub fn merge(&mut self, other: Segment) {
         let together = self.len() + other.len();
         if together > self.entries.capacity() {
@@ -300,7 +305,7 @@ impl Segment {
         other.entries.into_iter().for_each(|entry| self.push(entry));
     }
 
-    /// Bytes of the arrays, without the entries' own.
+    /// Returns the size of the two arrays in bytes, excluding the entries' allocations.
     pub fn table_bytes(&self) -> usize {
         self.entries.capacity() * size_of::<Entry>() + self.fingerprints.capacity()
     }

@@ -1,6 +1,7 @@
-//! Moving slots between cores: segments go from table to table by pointer. [`super::table::transfer`] defines the unit of that work.
+//! Moves slots between shards by handing segments from table to table by pointer. [`super::table::transfer`] defines
+//! the unit of that work.
 //!
-//! Nothing else happens to the keys meanwhile: no command runs, none is lent, no snapshot is being written.
+//! The keys are idle during a move: no command runs, no key is lent and no snapshot is being written.
 
 use std::ops::Range;
 
@@ -9,22 +10,22 @@ use super::table::Table;
 use super::table::transfer::Detached;
 use crate::slots::SlotSet;
 
-/// The keys of some slots on their way to another core.
+/// The keys of a slot range in transit to another shard.
 #[derive(Debug)]
 pub struct Moving {
-    /// By database.
+    /// The detached segments of each database.
     tables: Vec<(usize, Detached)>,
-    /// Entries may have marks of their former core's snapshots.
+    /// Whether entries may carry snapshot marks from their previous shard.
     has_marks: bool,
 }
 
 impl Keyspace {
-    /// This core has other slots from now on. There are no keys in those that go.
+    /// Changes the slots that this shard owns. Slots that it gives up must be empty.
     pub fn set_slots(&mut self, slots: SlotSet) {
         if slots == self.slots {
             return;
         }
-        debug_assert!(self.lent.is_empty() && self.away.iter().all(|away| *away == 0), "keys are away");
+        debug_assert!(self.lent.is_empty() && self.away.iter().all(|away| *away == 0), "keys are checked out");
         Table::change_slots(&mut self.tables, &self.slots, &slots);
         self.sampler.clear();
         self.slots = slots;
@@ -34,39 +35,40 @@ impl Keyspace {
         self.tables.iter().filter(|table| table.len() > 0)
     }
 
-    /// The transfers that moving all of this core's slots takes.
+    /// Returns the number of transfers needed to move all of this shard's slots.
     pub fn transfers(&self) -> usize {
         self.used_tables().map(Table::transfers).sum()
     }
 
-    /// Those of some slots; any number above `enough` stands for more.
+    /// Returns the number of transfers needed to move `slots`. Counting may stop once it exceeds `enough`.
     pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
         self.used_tables().map(|table| table.transfers_of(slots, enough)).sum()
     }
 
-    /// The slots that take more than `most` transfers each.
-    pub fn large_slots(&self, most: usize) -> Vec<u16> {
+    /// Returns the slots that each need more than `max_transfers` transfers.
+    pub fn large_slots(&self, max_transfers: usize) -> Vec<u16> {
         /// Twice the factor by which an estimate can be too low.
         const MARGIN: usize = 4;
-        if self.transfers() <= most {
+        if self.transfers() <= max_transfers {
             return Vec::new();
         }
         let tables: Vec<_> = self.used_tables().collect();
-        // Counting them all would mean a walk over every segment.
-        let may_be_large =
-            |slot: &u16| MARGIN * tables.iter().map(|table| table.estimate_transfers(*slot)).sum::<usize>() > most;
-        let is_large = |slot: &u16| self.transfers_of(&(*slot..slot + 1), most) > most;
+        // An exact count for every slot would walk every segment, so filter by an estimate first.
+        let may_be_large = |slot: &u16| {
+            MARGIN * tables.iter().map(|table| table.estimate_transfers(*slot)).sum::<usize>() > max_transfers
+        };
+        let is_large = |slot: &u16| self.transfers_of(&(*slot..slot + 1), max_transfers) > max_transfers;
         self.slots.iter().filter(may_be_large).filter(is_large).collect()
     }
 
-    /// Takes all keys of these slots out.
+    /// Removes and returns all keys in these slots.
     pub fn take_slots(&mut self, slots: &Range<u16>) -> Moving {
         let used = self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0);
         let tables = used.map(|(db, table)| (db, table.detach(&self.hasher, slots))).collect();
         Moving { tables, has_marks: self.stale_marks.is_some() }
     }
 
-    /// Takes keys in that have belonged to another core.
+    /// Adds keys taken from another shard.
     pub fn take_in(&mut self, moving: Moving) {
         for (db, detached) in moving.tables {
             self.tables[db].attach(&self.hasher, detached);
@@ -85,28 +87,29 @@ mod tests {
     use crate::types::Object;
     use crate::types::hash::Hash;
 
-    /// Keys with and without a time, hashes with fields that have one, and a scan that began before.
+    /// Covers keys with and without a TTL, hashes with field TTLs, and a scan that started before the move.
     #[test]
     fn what_moves_expires_and_is_scanned_at_its_new_core() {
         let policy = Policy::default();
-        let mut cores = [Keyspace::new(0..100, 2, 7), Keyspace::new(100..SLOTS, 2, 7)];
+        let mut shards = [Keyspace::new(0..100, 2, 7), Keyspace::new(100..SLOTS, 2, 7)];
         let keys: Vec<String> = (0..20_000).map(|n| format!("key:{n}")).collect();
         for (n, key) in keys.iter().enumerate() {
-            let core = &mut cores[usize::from(slot_of(key.as_bytes()) >= 100)];
+            let shard = &mut shards[usize::from(slot_of(key.as_bytes()) >= 100)];
             if n % 10 == 0 {
                 let mut fields = Hash::new();
                 assert!(fields.load(b"stays", b"1", None) && fields.load(b"goes", b"2", Some(1000)));
-                core.view(n % 2, 0, &policy)
+                shard
+                    .view(n % 2, 0, &policy)
                     .set_collection(key.as_bytes(), NewCollection::Object(Box::new(Object::Hash(fields))));
             } else {
                 let expiry = if n % 4 == 1 { Expiry::AtMs(1000) } else { Expiry::None };
-                core.view(n % 2, 0, &policy).set_string(key.as_bytes(), NewStr::Int(1), expiry);
+                shard.view(n % 2, 0, &policy).set_string(key.as_bytes(), NewStr::Int(1), expiry);
             }
         }
         let mut found = 0;
-        let next = cores[1].scan(0, 0, 3000, 0, |_| found += 1);
+        let next = shards[1].scan(0, 0, 3000, 0, |_| found += 1);
         let super::super::Next::At(cursor) = next else { panic!("there are more") };
-        let [first, second] = &mut cores;
+        let [first, second] = &mut shards;
         first.set_slots((0..SLOTS).collect());
         first.take_in(second.take_slots(&(100..SLOTS)));
         second.set_slots(SlotSet::default());

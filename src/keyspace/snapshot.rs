@@ -1,21 +1,22 @@
-//! A point-in-time snapshot of the keyspace, without fork and without a second copy. That point is called the *cut*.
+//! A point-in-time snapshot of the keyspace, without a fork or a second copy. That point in time is called the *cut*.
 //!
-//! Starting a snapshot only stores its epoch in each table. A segment is *pending* while its version is below that epoch. A background walk serialises
-//! pending segments. Before an entry of a pending segment is changed, it is serialised and *marked*; new entries of such a segment are marked too.
-//! The walk skips marked entries and clears their marks.
+//! Starting a snapshot only stores its epoch in each table. A segment is *pending* while its version is below that
+//! epoch. A background walk serialises pending segments. Before an entry of a pending segment is changed, it is
+//! serialised and *marked*. New entries of such a segment are marked too. The walk skips marked entries and clears
+//! their marks.
 //!
 //! Invariants
-//! - every key present at the cut is written once, with the value and expiry that it had then; no other key is written
-//! - every update, insertion and removal first calls [`Keyspace::before_change`] or [`Keyspace::before_insert`]. Exempt are access clocks, lending, and
-//!   re-encoding of the same value
-//! - both halves of a split inherit the version; a pending segment is never merged with one that is not
-//! - a table that is flushed meanwhile is handed to the snapshot, which frees its segments as it writes them
-//! - a table without a cut has no pending segment
-//! - only pending segments hold marks of this snapshot. Stale marks (of an aborted snapshot, or on entries that were lent when the walk passed) are
-//!   recognised by their number, of which there are three. If no number is known to be free, the snapshot uses no marks, and a change serialises
-//!   the whole segment
+//! - Every key present at the cut is written once, with the value and expiry that it had then. No other key is written.
+//! - Every update, insertion and removal first calls [`Keyspace::before_change`] or [`Keyspace::before_insert`]. Access
+//!   clock updates, lending, and re-encoding of the same value are exempt.
+//! - Both halves of a split inherit the version. A pending segment is never merged with a non-pending one.
+//! - A table that is flushed during the snapshot is handed to the snapshot, which frees its segments as it writes them.
+//! - A table without a cut has no pending segment.
+//! - Only pending segments hold marks of this snapshot. There are three mark values, which distinguish current marks
+//!   from stale ones (left by an aborted snapshot, or on entries that were lent when the walk passed). If no value is
+//!   known to be unused, the snapshot uses no marks, and a change serialises the whole segment.
 //!
-//! Keys that have expired at the cut are written too: their deletion is ordered after it.
+//! Keys that have expired at the cut are written too, because their deletion is ordered after it.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -31,91 +32,91 @@ use crate::rdb::{Access, Compression, LargeWriter, Piece, Pieces, is_large, writ
 use crate::slots;
 use crate::types::Object;
 
-/// A chunk is closed when it has reached this size; only one very large record makes it much larger.
+/// A chunk is closed once it reaches this size. Only a single very large record makes it much larger.
 pub const CHUNK_BYTES: usize = 64 << 10;
-/// Room beyond, so that the record which closes a chunk mostly finds it.
+/// Extra capacity, so that the last record of a chunk usually fits without reallocation.
 const CHUNK_SLACK: usize = 4 << 10;
 
-/// Chunks that are being filled: one a database, but no more than these, so that many databases cost no more memory.
+/// Maximum open chunks. Each database has its own, and this limit bounds memory when there are many databases.
 const OPEN_CHUNKS: usize = 8;
 
-/// Bytes that wait to be taken, from which on writers have to wait until the consumer has caught up.
+/// Backpressure threshold: with this many bytes queued, writers wait until the consumer catches up.
 pub const BACKLOG_BYTES: usize = 4 << 20;
 
-/// How many marks there are, beside none.
+/// Number of distinct non-zero mark values.
 const MARKS: u64 = 3;
 
-/// What passing a segment counts as in a budget of bytes.
+/// Cost of visiting a segment, charged against the byte budget.
 const SEGMENT_BYTES: usize = 256;
 
-/// What a table knows of the snapshot that runs.
+/// A table's progress in the running snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotProgress {
-    /// Segments with a lower version are to be written.
+    /// Segments with a lower version have yet to be written.
     pub epoch: u64,
-    /// The number that the database had.
+    /// The table's database number at the cut.
     db: u32,
-    /// Where the walk stands.
+    /// The position at which the walk resumes.
     at: u64,
 }
 
-/// A run of records of one database.
+/// Consecutive snapshot records of one database.
 #[derive(Debug)]
 pub struct SnapshotChunk {
     pub db: u32,
     pub records: u64,
-    /// All keys are in these slots.
+    /// A slot range that contains all keys of the chunk.
     pub slots: RangeInclusive<u16>,
-    /// The last record goes on in the next chunk.
+    /// Whether the last record continues in the next chunk.
     pub open: bool,
     pub bytes: Vec<u8>,
 }
 
-/// What a snapshot has written.
+/// Counters of the data that a snapshot has written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotStats {
     /// Segments that the walk has written.
     pub walked_segments: u64,
-    /// Keys that were written before the walk came to them, as they were about to change.
+    /// Keys written ahead of the walk because they were about to change.
     pub forced_keys: u64,
     pub keys: u64,
     pub bytes: u64,
 }
 
-/// Whether a walk has come to its end.
+/// Whether a walk has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Walk {
     More,
     Done,
 }
 
-/// The snapshot that runs.
+/// The state of the running snapshot.
 #[derive(Debug)]
 pub struct Snapshot {
     writer: RecordWriter,
-    /// What it marks entries with.
+    /// The mark value for entries, or `None` if this snapshot uses no marks.
     mark: Option<u8>,
-    /// A mark could not be taken off.
+    /// Whether some mark could not be cleared.
     leaves_marks: bool,
-    /// Tables that were flushed since the cut, each with its mark.
+    /// Tables flushed since the cut, each with its own progress.
     detached: Vec<Table>,
     open: Vec<SnapshotChunk>,
     closed: VecDeque<SnapshotChunk>,
-    /// Large values that are still to be written, as they were at the cut, the first of them perhaps in part.
+    /// Large values still to be written, as of the cut. The first may be partly written.
     large: VecDeque<Large>,
-    /// Chunks of theirs.
+    /// Completed chunks of large values.
     closed_large: VecDeque<SnapshotChunk>,
-    /// The chunk that was taken last ends in the middle of a record.
+    /// Whether the most recently taken chunk ends in the middle of a record.
     mid_record: bool,
     /// Bytes of all chunks, open and closed.
     queued_bytes: usize,
     stats: SnapshotStats,
-    /// No table before this one has a mark.
+    /// The database being walked. The walk has finished all lower-numbered tables.
     walk_db: usize,
     walk: Walk,
 }
 
-/// A large value on its way.
+/// A large value that is being written incrementally.
 #[derive(Debug)]
 struct Large {
     db: u32,
@@ -123,7 +124,7 @@ struct Large {
     writer: LargeWriter,
 }
 
-/// How entries become records.
+/// The settings for serialising entries as records.
 #[derive(Debug)]
 struct RecordWriter {
     compression: Compression,
@@ -137,7 +138,7 @@ impl RecordWriter {
     fn write(&self, out: &mut Vec<u8>, entry: &Entry) {
         let value = entry.value();
         let compression = match value {
-            // No write waits for so long a compression.
+            // Compressing a large value would stall the write that triggered its serialisation.
             ValueRef::Str(StrRef::Shared(_)) => Compression::None,
             ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES => Compression::None,
             ValueRef::Str(StrRef::Inline(_) | StrRef::Int(_)) => self.compression,
@@ -147,7 +148,7 @@ impl RecordWriter {
         write_record(out, entry.key(), value, entry.expire_at_ms(), self.access(entry), compression);
     }
 
-    /// Told only where the policy goes by it, as Redis has it.
+    /// Returns the entry's idle time or frequency. As in Redis, it is saved only if the eviction policy uses it.
     #[inline]
     fn access(&self, entry: &Entry) -> Access {
         match self.policy.kind {
@@ -182,7 +183,8 @@ impl Snapshot {
         }
     }
 
-    /// Writes what is still to be written of a segment of a database, whose keys are in these slots, and takes marks off. Its bytes.
+    /// Writes the unwritten entries of a segment and clears their marks. `slots` contains all of its keys. Returns the
+    /// bytes written.
     fn write_segment(&mut self, db: u32, slots: RangeInclusive<u16>, segment: &mut Segment) -> usize {
         let before = self.queued_bytes;
         let mut chunk = self.take_open(db);
@@ -204,7 +206,7 @@ impl Snapshot {
         self.queued_bytes - before
     }
 
-    /// Writes an entry at the end of a chunk. The chunk to go on with.
+    /// Appends an entry to a chunk. Returns the chunk to use for the next entry.
     #[inline]
     fn write_entry(&mut self, mut chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
         if let ValueRef::Object(object) = entry.value()
@@ -229,7 +231,7 @@ impl Snapshot {
         next
     }
 
-    /// Keeps a large value as it is now, to be written bit by bit.
+    /// Captures the current state of a large value, to be written incrementally.
     #[cold]
     fn put_off(&mut self, db: u32, object: &Object, entry: &Entry) {
         let RecordWriter { pieces, .. } = self.writer;
@@ -239,7 +241,7 @@ impl Snapshot {
         self.stats.keys += 1;
     }
 
-    /// Writes a chunk of the first large value. Its bytes.
+    /// Writes one chunk of the first large value. Returns the bytes written.
     fn write_large(&mut self) -> usize {
         let Some(large) = self.large.front_mut() else { return 0 };
         let mut chunk = SnapshotChunk::new(large.db);
@@ -257,7 +259,7 @@ impl Snapshot {
         written
     }
 
-    /// The oldest chunk that is complete. Between those of one record there is no other.
+    /// Takes the oldest complete chunk. The chunks of one record are always consecutive.
     fn take_closed(&mut self) -> Option<SnapshotChunk> {
         let next = if self.mid_record { None } else { self.closed.pop_front() };
         let chunk = next.or_else(|| self.closed_large.pop_front())?;
@@ -265,7 +267,7 @@ impl Snapshot {
         Some(chunk)
     }
 
-    /// The chunk of that database that is being filled.
+    /// Takes the database's open chunk, or creates one.
     fn take_open(&mut self, db: u32) -> SnapshotChunk {
         match self.open.iter().position(|chunk| chunk.db == db) {
             Some(index) => self.open.swap_remove(index),
@@ -284,7 +286,7 @@ impl Snapshot {
         self.open.push(chunk);
     }
 
-    /// Writes the next segment of a table that is still in use, if it is to be written. Its bytes.
+    /// Advances the walk over a live table by one segment, writing it if it is pending. Returns the bytes written.
     fn pass_segment(&mut self, hasher: &Hasher, table: &mut Table, cut: SnapshotProgress) -> usize {
         let (number, last) = table.segment_at(table.nearest(cut.at));
         let mut written = 0;
@@ -304,7 +306,7 @@ impl Snapshot {
         self.write_segment(cut.db, slots, segment)
     }
 
-    /// Writes a segment of the last flushed table, if it is to be written, and frees it. Its bytes.
+    /// Frees one segment of the last flushed table, writing it first if it is pending. Returns the bytes written.
     fn pop_segment(&mut self, hasher: &Hasher) -> usize {
         let Some(table) = self.detached.last_mut() else { return 0 };
         let (Some(cut), Some(mut segment)) = (table.cut, table.pop_segment()) else {
@@ -320,7 +322,7 @@ impl Snapshot {
         self.write_segment(cut.db, slots, &mut segment)
     }
 
-    /// Something at a place that is to be written changes.
+    /// Writes the pending entry at `place` before it is modified.
     fn write_first(&mut self, hasher: &Hasher, table: &mut Table, place: EntryPlace, cut: SnapshotProgress) {
         let before = self.stats.keys;
         match self.mark {
@@ -342,7 +344,7 @@ impl Snapshot {
 
 impl SnapshotChunk {
     fn new(db: u32) -> Self {
-        // No slot is in this range.
+        // An empty range.
         let slots = RangeInclusive::new(u16::MAX, 0);
         Self { db, records: 0, slots, open: false, bytes: Vec::with_capacity(CHUNK_BYTES + CHUNK_SLACK) }
     }
@@ -353,12 +355,12 @@ impl SnapshotChunk {
 }
 
 impl Keyspace {
-    /// Makes this moment the cut of a snapshot: the same work however many keys there are. No entry is handed out to be changed; no other snapshot
-    /// runs.
-    /// `pieces`: how large values are written.
+    /// Starts a snapshot with the current moment as its cut. The cost is independent of the number of keys. No entry
+    /// may be checked out for writing, and no other snapshot may be running. `pieces` selects how large values are
+    /// written.
     pub fn begin_snapshot(&mut self, compression: Compression, pieces: Pieces, policy: &Policy, now_ms: u64) {
         debug_assert!(self.snapshot.is_none(), "one snapshot at a time");
-        debug_assert!(self.away.iter().all(|away| *away == 0), "keys are away at the cut");
+        debug_assert!(self.away.iter().all(|away| *away == 0), "keys are checked out at the cut");
         self.epoch += 1;
         for (db, table) in self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0) {
             table.cut = Some(SnapshotProgress { epoch: self.epoch, db: db as u32, at: 0 });
@@ -369,7 +371,7 @@ impl Keyspace {
         self.snapshot = Some(Box::new(Snapshot::new(writer, mark)));
     }
 
-    /// Goes on with the walk, for some `budget` bytes of records. Flushed tables come first, so that their memory is soon free.
+    /// Advances the walk by about `budget` bytes of records. Flushed tables go first, to free their memory early.
     pub fn snapshot_some(&mut self, budget: usize) -> Walk {
         let Some(snapshot) = &mut self.snapshot else { return Walk::Done };
         let mut spent = 0;
@@ -393,7 +395,7 @@ impl Keyspace {
         snapshot.walk
     }
 
-    /// The oldest chunk that is complete.
+    /// Takes the oldest complete chunk.
     pub fn take_chunk(&mut self) -> Option<SnapshotChunk> {
         let snapshot = self.snapshot.as_deref_mut()?;
         let chunk = snapshot.take_closed()?;
@@ -401,17 +403,17 @@ impl Keyspace {
         Some(chunk)
     }
 
-    /// Bytes written down and not taken yet.
+    /// Returns the bytes that are serialised but not yet taken.
     pub fn queued_bytes(&self) -> usize {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.queued_bytes)
     }
 
-    /// Whether so much waits to be taken that writers should wait too.
+    /// Returns whether so much data is queued that writers should wait.
     pub fn snapshot_backlogged(&self) -> bool {
         self.queued_bytes() >= BACKLOG_BYTES
     }
 
-    /// Whether a snapshot runs. One that has come to its end runs until it is ended.
+    /// Returns whether a snapshot is active. A finished snapshot stays active until [`Keyspace::end_snapshot`].
     pub fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
@@ -420,12 +422,13 @@ impl Keyspace {
         self.snapshot.as_ref().map_or_else(SnapshotStats::default, |snapshot| snapshot.stats)
     }
 
-    /// Ends the snapshot, complete or not: what was not taken of it is dropped. What it kept of flushed tables is for the caller to free.
+    /// Ends the snapshot, complete or not, and drops the chunks not yet taken. Returns the remains of flushed tables
+    /// for the caller to free.
     pub fn end_snapshot(&mut self) -> Garbage {
         self.tables.iter_mut().for_each(|table| table.cut = None);
         let Some(snapshot) = self.snapshot.take() else { return Garbage::new(Vec::new()) };
         self.stale_marks = match (snapshot.walk, snapshot.leaves_marks) {
-            // It has taken off all others too.
+            // A complete walk has also cleared the marks of earlier snapshots.
             (Walk::Done, false) => None,
             (Walk::Done, true) => Some(self.stale_marks.unwrap_or(self.epoch)),
             (Walk::More, _) => Some(self.stale_marks.unwrap_or(self.epoch)),
@@ -433,13 +436,13 @@ impl Keyspace {
         Garbage::new(snapshot.detached)
     }
 
-    /// Entries may have stale marks of any number: no marks are used until a complete snapshot has cleared them.
+    /// Disables marks until a complete snapshot has cleared them, because entries may carry stale marks of any value.
     pub(super) fn distrust_marks(&mut self) {
         self.stale_marks.get_or_insert(self.epoch);
         self.epoch += MARKS;
     }
 
-    /// To be called before anything of the entry at a place changes.
+    /// Must be called before the entry at `place` is modified in any way.
     #[inline]
     pub(super) fn before_change(&mut self, db: usize, place: EntryPlace) {
         if self.snapshot.is_some() {
@@ -447,7 +450,7 @@ impl Keyspace {
         }
     }
 
-    /// To be called before an entry comes under that hash.
+    /// Must be called before an entry is inserted under this hash.
     #[inline]
     pub(super) fn before_insert(&mut self, db: usize, hash: KeyHash, entry: &mut Entry) {
         if self.snapshot.is_some() {
@@ -482,14 +485,15 @@ impl Keyspace {
         }
     }
 
-    /// The databases have come in another order.
+    /// Restarts the snapshot's pass over the databases, after they have been reordered.
     pub(super) fn walk_again(&mut self) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.walk_db = 0;
         }
     }
 
-    /// A table that is no longer in use: kept for a snapshot that has not written all of it.
+    /// Retires a flushed table. A snapshot that has not finished writing the table keeps it. Otherwise it is returned
+    /// as garbage.
     pub(super) fn let_go(&mut self, table: Table) -> Garbage {
         match &mut self.snapshot {
             Some(snapshot) if table.cut.is_some() => {

@@ -34,7 +34,7 @@ fn contents(space: &Keyspace) -> Contents {
     all
 }
 
-/// Adds what a chunk says; no key may come twice.
+/// Adds a chunk's records to `found`, and asserts that no key appears twice.
 fn read(found: &mut Contents, chunk: &SnapshotChunk) {
     let mut records = 0;
     for record in Records::new(&chunk.bytes, u64::MAX) {
@@ -60,7 +60,7 @@ fn finish(space: &mut Keyspace) -> Contents {
     found
 }
 
-/// A keyspace, what is out of it at the moment, and the snapshot that runs.
+/// The test state: a keyspace, its checked-out keys and the running snapshot.
 struct World {
     space: Keyspace,
     borrowed: Keyspace,
@@ -69,11 +69,11 @@ struct World {
     dice: Dice,
     away: Vec<(usize, Vec<u8>, bool)>,
     lent: Vec<(usize, Vec<u8>)>,
-    /// What was there at the cut, and what has come of it.
+    /// The contents at the cut, and the contents that the snapshot has produced so far.
     cut: Option<(Contents, Contents)>,
     complete: usize,
     forced: u64,
-    /// Snapshots that had to do without marks.
+    /// Number of snapshots that ran without marks.
     unmarked: usize,
 }
 
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// A key that is neither away nor lent; half of them share a hash tag.
+    /// Picks a key that is not checked out. Half of the keys share a hash tag.
     fn key(&mut self, db: usize) -> Vec<u8> {
         loop {
             let number = self.dice.below(3000);
@@ -154,7 +154,7 @@ impl World {
         self.space.view(db, self.now_ms, &self.policy).remove(&key);
     }
 
-    /// Changes of one key but for SET.
+    /// Applies a random single-key change other than SET.
     fn change_one(&mut self, db: usize) {
         let (key, other) = (self.key(db), self.key(db));
         let at_ms = self.now_ms + self.dice.below(500) as u64;
@@ -201,7 +201,7 @@ impl World {
         self.borrowed.insert_borrowed(db, hash, visit, changes);
     }
 
-    /// Something comes home, changed or not.
+    /// Checks in one key, modified or not.
     fn check_in(&mut self) {
         if let Some((db, key)) = self.lent.pop() {
             let hash = self.space.hasher().hash(&key);
@@ -226,7 +226,7 @@ impl World {
         }
     }
 
-    /// What needs all locks.
+    /// Runs a random operation that needs all locks.
     fn whole(&mut self, db: usize) {
         self.all_home();
         match self.dice.below(6) {
@@ -244,7 +244,7 @@ impl World {
             }
             return;
         }
-        // Lent ones may stay.
+        // Keys lent for reading may stay checked out.
         let lent = std::mem::take(&mut self.lent);
         self.all_home();
         self.lent = lent;
@@ -311,7 +311,7 @@ fn the_cut_touches_no_segment_and_empty_databases_end_at_once() {
         assert!((0..table.segments() as u32).all(|number| table.segment(number).version == 0));
     }
     assert_eq!(finish(&mut space).len(), 20_000);
-    // Abandoned before anything was written.
+    // Abort a snapshot before it has written anything.
     space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
     assert!(!space.end_snapshot().drop_some(1));
     assert_eq!(contents(&space).len(), 20_000);
@@ -367,7 +367,7 @@ fn many_databases_are_open_at_a_bounded_price() {
 #[test]
 fn access_is_told_where_the_policy_goes_by_it() {
     use crate::rdb::Access;
-    let told = |kind: PolicyKind, now_ms: u64| {
+    let saved_access = |kind: PolicyKind, now_ms: u64| {
         let policy = Policy { kind, ..Policy::default() };
         let mut space = Keyspace::new(0..SLOTS, 1, 7);
         space.view(0, NOW_MS, &policy).set_string(b"key", NewStr::Int(1), Expiry::None);
@@ -377,10 +377,10 @@ fn access_is_told_where_the_policy_goes_by_it() {
         let record = Records::new(&chunk.bytes, u64::MAX).next().expect("a key").expect("sound");
         record.access
     };
-    assert_eq!(told(PolicyKind::NoEviction, NOW_MS), Access::Unknown);
-    assert_eq!(told(PolicyKind::VolatileTtl, NOW_MS), Access::Unknown);
-    assert_eq!(told(PolicyKind::AllKeysLru, NOW_MS + 7000), Access::IdleSeconds(7));
-    assert_eq!(told(PolicyKind::VolatileLfu, NOW_MS), Access::Frequency(5));
+    assert_eq!(saved_access(PolicyKind::NoEviction, NOW_MS), Access::Unknown);
+    assert_eq!(saved_access(PolicyKind::VolatileTtl, NOW_MS), Access::Unknown);
+    assert_eq!(saved_access(PolicyKind::AllKeysLru, NOW_MS + 7000), Access::IdleSeconds(7));
+    assert_eq!(saved_access(PolicyKind::VolatileLfu, NOW_MS), Access::Frequency(5));
 }
 
 #[test]
@@ -403,7 +403,7 @@ fn writers_ahead_of_the_consumer_are_seen() {
     assert!(!space.snapshot_backlogged());
 }
 
-/// Changes the first keys.
+/// Overwrites the first `keys` keys.
 fn overwrite(space: &mut Keyspace, keys: usize) {
     let policy = Policy::default();
     for n in 0..keys {
@@ -442,7 +442,7 @@ fn marks_that_are_left_behind_are_never_taken_for_new_ones() {
         assert_eq!(finish(&mut space), before);
     }
     assert_eq!(space.stale_marks, None);
-    // One that is lent when the walk comes by keeps its mark.
+    // An entry that is lent when the walk reaches it keeps its mark.
     space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
     overwrite(&mut space, 1);
     let hash = space.hasher().hash(b"key:0");
@@ -458,7 +458,7 @@ fn marks_that_are_left_behind_are_never_taken_for_new_ones() {
     }
 }
 
-/// A set of many members.
+/// Stores a set with `members` members at `key`.
 fn large_set(space: &mut Keyspace, db: usize, key: &str, members: usize) {
     let mut set = Set::new();
     (0..members).for_each(|n| assert!(set.add(format!("member:{n}").as_bytes())));
@@ -469,7 +469,7 @@ fn digest(value: ValueRef<'_>) -> String {
     value_digest(value, Expires::Never).hex()
 }
 
-/// What the chunks say, with the parts of a key put together. Between the chunks of one record there is no other.
+/// Decodes the chunks and reassembles values that span several. The chunks of one record must be consecutive.
 fn read_large(chunks: Vec<SnapshotChunk>) -> HashMap<(u32, Vec<u8>), Value> {
     let encodings = crate::types::Encodings::default();
     let mut found: HashMap<(u32, Vec<u8>), Value> = HashMap::new();

@@ -1,4 +1,4 @@
-//! All databases of one shard, with the figures INFO shows of them.
+//! The [`Keyspace`] type: all databases of one shard, and their statistics for INFO.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -18,25 +18,26 @@ use super::table::{EntryPlace, Table};
 use crate::slots::{SLOTS, SlotSet, slot_of};
 use crate::types::value::{Kind, ValueRef};
 
-/// Expired keys that RANDOMKEY meets before it looks for the next that has not.
+/// Number of expired keys that RANDOMKEY may draw before it falls back to a linear search for a live one.
 const RANDOM_TRIES: usize = 100;
 
-/// What the keyspace has counted since it was made or reset.
+/// Keyspace counters since creation or the last reset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Reading look-ups that found a key.
+    /// Read lookups that found a key.
     pub hits: u64,
-    /// Reading look-ups that did not.
+    /// Read lookups that found no key.
     pub misses: u64,
-    /// Keys removed because their time had passed.
+    /// Keys removed by expiry.
     pub expired: u64,
-    /// Fields of hashes removed because their time had passed.
+    /// Hash fields removed by expiry.
     pub expired_fields: u64,
     /// Keys removed to free memory.
     pub evicted: u64,
-    /// Payloads of RESTORE that were checked.
+    /// RESTORE payloads validated.
     pub checked_payloads: u64,
-    /// Of the keys with an expiry that the active cycle looked at lately, the share that was due, in hundredths of a percent.
+    /// Moving average of the share of expired keys among those that the active cycle examined, in hundredths of a
+    /// percent.
     pub expired_stale_basis_points: u64,
 }
 
@@ -46,45 +47,46 @@ pub struct DbStats {
     pub keys: usize,
     pub expires: usize,
     pub average_ttl_ms: u64,
-    /// Hashes and sets with a field or member that expires.
+    /// Number of hashes and sets with an expiring field or member.
     pub with_expiring_fields: usize,
 }
 
-/// The keyspace of one shard. Methods that take a database panic when there is no such database.
+/// The keyspace of one shard. Methods that take a database number panic if it is out of range.
 #[derive(Debug)]
 pub struct Keyspace {
-    /// The tables cover these and the gaps between them.
+    /// The slots that this shard owns. The tables also cover the gaps between them.
     pub(super) slots: SlotSet,
     pub(super) tables: Vec<Table>,
     pub(super) hasher: Hasher,
     pub(super) dice: Dice,
     pub(super) sampler: Sampler,
     pub(super) stats: Stats,
-    /// The database the active expiry cycle is in.
+    /// The database that the active expiry cycle is scanning.
     pub(super) expiry_db: usize,
-    /// What was done to keys, while anybody watches.
+    /// Key changes, recorded while there is a listener.
     pub changes: Changes,
-    /// What expired or was evicted, while a write log wants to know.
+    /// Expired and evicted keys, recorded while a journal needs them.
     pub removals: Removals,
     pub(super) expiry_mode: ExpiryMode,
-    /// Entries of each database that are handed out to other cores.
+    /// Per database, the number of entries checked out to other shards for writing.
     pub(super) away: Vec<usize>,
-    /// How many aliases of each lent entry are with other cores, by database and hash.
+    /// Number of aliases of each lent entry that other shards hold, by database and hash.
     pub(super) lent: HashMap<(usize, u64), usize>,
-    /// In a keyspace of borrowed keys: what was claimed of them.
+    /// The claims on borrowed keys. Used only in a keyspace of borrowed keys.
     pub(super) claims: Claims,
-    /// What the running command does to keys that it may not touch: nothing, as a rule.
+    /// The running command's stray accesses. Normally `None`.
     pub(super) strays: Option<Box<Strays>>,
-    /// Of the last snapshot that was begun.
+    /// Epoch of the most recently started snapshot.
     pub(super) epoch: u64,
-    /// The oldest snapshot of which marks may be left on entries.
+    /// Epoch of the oldest snapshot that may have left marks on entries.
     pub(super) stale_marks: Option<u64>,
-    /// The one that runs.
+    /// The running snapshot.
     pub(super) snapshot: Option<Box<Snapshot>>,
 }
 
 impl Keyspace {
-    /// An empty keyspace of a range of slots. The seed should be random and the same for all shards of the process.
+    /// Creates an empty keyspace for a range of slots. The seed should be random and the same for all shards of the
+    /// process.
     pub fn new(slots: Range<u16>, databases: usize, seed: u64) -> Self {
         Self {
             tables: (0..databases).map(|_| Table::new(&slots)).collect(),
@@ -107,17 +109,17 @@ impl Keyspace {
         }
     }
 
-    /// One database, at a moment in Unix milliseconds.
+    /// Returns a view of one database at the time `now_ms` (Unix milliseconds).
     pub fn view<'a>(&'a mut self, db: usize, now_ms: u64, policy: &'a Policy) -> KeyView<'a> {
         KeyView::new(self, db, now_ms, policy)
     }
 
-    /// Whether keys that expire or are evicted are noted in `removals`.
+    /// Sets whether expired and evicted keys are recorded in `removals`.
     pub fn log_removals(&mut self, on: bool) {
         self.removals.turn(on);
     }
 
-    /// What becomes of keys whose time has passed, from now on.
+    /// Sets how expired keys are treated.
     pub fn set_expiry_mode(&mut self, mode: ExpiryMode) {
         self.expiry_mode = mode;
     }
@@ -126,12 +128,12 @@ impl Keyspace {
         self.tables.len()
     }
 
-    /// The slots that belong to this shard.
+    /// Returns the slots that this shard owns.
     pub fn slots(&self) -> &SlotSet {
         &self.slots
     }
 
-    /// Keys of a database, those that have expired but were not met yet included.
+    /// Returns the number of keys in a database, including expired keys that have not been removed yet.
     pub fn len(&self, db: usize) -> usize {
         self.tables[db].len()
     }
@@ -150,7 +152,7 @@ impl Keyspace {
         }
     }
 
-    /// Keys that a policy could evict: all, or those that expire.
+    /// Returns the number of keys that a policy could evict: all keys, or only keys with an expiry.
     pub fn evictable(&self, only_volatile: bool) -> usize {
         self.tables.iter().map(|table| if only_volatile { table.volatile() } else { table.len() }).sum()
     }
@@ -163,7 +165,7 @@ impl Keyspace {
         self.stats = Stats::default();
     }
 
-    /// Bytes of tables and directories of a database: its memory beside the entries.
+    /// Returns a database's memory overhead in bytes: its segments and directory, excluding the entries.
     pub fn overhead_bytes(&self, db: usize) -> usize {
         self.tables[db].overhead_bytes()
     }
@@ -179,7 +181,7 @@ impl Keyspace {
         self.sampler.clear();
     }
 
-    /// Empties a database in constant time. What was in it is freed as the caller drops the garbage.
+    /// Empties a database in constant time. The caller frees the contents by dropping the returned garbage.
     pub fn flush(&mut self, db: usize) -> Garbage {
         self.sampler.clear();
         let table = std::mem::replace(&mut self.tables[db], Table::new(&self.slots.span()));
@@ -192,8 +194,9 @@ impl Keyspace {
         Garbage::new(tables.collect())
     }
 
-    /// A random key that has not expired, `None` when there is none. Where expired keys stay, it may be one of them if all keys have an expiry, as in Redis
-    /// on a replica. None is removed: others may have the keys here locked, or lent.
+    /// Returns a random live key, or `None` if there is none. As on a Redis replica, it may return an expired key if
+    /// the expiry mode keeps those and all keys have an expiry. Removes nothing, because the keys may be locked or
+    /// lent.
     pub fn random_key(&mut self, db: usize, now_ms: u64) -> Option<&[u8]> {
         let table = &self.tables[db];
         let mut last = table.pick(&mut self.dice)?;
@@ -211,28 +214,29 @@ impl Keyspace {
         Some(table.entry(place).key())
     }
 
-    /// What a key holds, `None` if nothing or if its time has passed. Removes nothing, so it is for those who do not hold the key's lock.
+    /// Returns a key's type and value, or `None` if it is absent or expired. Removes nothing, so the caller need not
+    /// hold the key's lock.
     pub fn peek(&self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64) -> Option<(Kind, ValueRef<'_>)> {
         let table = &self.tables[db];
         let entry = table.entry(table.find(hash, key)?);
         (!entry.is_due(now_ms)).then(|| (entry.kind(), entry.value()))
     }
 
-    /// Puts an entry whose key is not there.
+    /// Inserts an entry whose key is absent.
     #[inline]
     pub(super) fn insert(&mut self, db: usize, hash: KeyHash, mut entry: Entry) -> EntryPlace {
         self.before_insert(db, hash, &mut entry);
         self.tables[db].insert(&self.hasher, hash, entry)
     }
 
-    /// Takes out what is at a place.
+    /// Removes and returns the entry at `place`.
     #[inline]
     pub(super) fn remove(&mut self, db: usize, place: EntryPlace, hash: KeyHash) -> Entry {
         self.before_change(db, place);
         self.tables[db].remove(place, hash)
     }
 
-    /// The keys of a database in these slots.
+    /// Counts the keys of a database in these slots.
     pub fn count_in_slots(&self, db: usize, slots: RangeInclusive<u16>) -> usize {
         let mut count = 0;
         for (segment, covered) in self.tables[db].segments_of(*slots.start()..slots.end() + 1) {
@@ -245,12 +249,12 @@ impl Keyspace {
         count
     }
 
-    /// One of them that has not expired.
+    /// Returns any unexpired key of a database in these slots.
     pub fn live_key_in_slots(&self, db: usize, slots: RangeInclusive<u16>, now_ms: u64) -> Option<&[u8]> {
         self.entries_in(db, slots).find(|entry| !entry.is_due(now_ms)).map(Entry::key)
     }
 
-    /// The keys of all databases in each of these slots. A segment that several of them share is read once.
+    /// Counts the keys per slot, summed over all databases. A segment that spans several slots is read once.
     pub fn count_by_slot(&self, slots: Range<u16>) -> Vec<u64> {
         let mut counts = vec![0; slots.len()];
         let mut add = |slot: u16, keys: usize| {
@@ -270,12 +274,12 @@ impl Keyspace {
         counts
     }
 
-    /// Up to so many keys of a database in a slot, for CLUSTER GETKEYSINSLOT.
-    pub fn keys_in_slot(&self, db: usize, slot: u16, most: usize, emit: impl FnMut(&[u8])) {
-        self.entries_in(db, slot..=slot).take(most).map(Entry::key).for_each(emit);
+    /// Emits up to `limit` keys of a database in a slot, for CLUSTER GETKEYSINSLOT.
+    pub fn keys_in_slot(&self, db: usize, slot: u16, limit: usize, emit: impl FnMut(&[u8])) {
+        self.entries_in(db, slot..=slot).take(limit).map(Entry::key).for_each(emit);
     }
 
-    /// Whether any database has a key in a slot.
+    /// Returns whether any database has a key in the slot.
     pub fn has_keys_in(&self, slot: u16) -> bool {
         (0..self.databases()).any(|db| !self.is_empty(db) && self.entries_in(db, slot..=slot).next().is_some())
     }
@@ -285,7 +289,7 @@ impl Keyspace {
         segments.flat_map(|(segment, _)| segment.iter()).filter(move |entry| slots.contains(&slot_of(entry.key())))
     }
 
-    /// Visits keys in the order of positions, some `budget` of them: key, value, expiry. Expired keys are passed over.
+    /// Calls `visit` with the key, value and expiry of about `budget` keys, in position order. Skips expired keys.
     pub fn for_each_from(
         &self,
         db: usize,
@@ -302,7 +306,7 @@ impl Keyspace {
     }
 }
 
-/// What FLUSHDB and FLUSHALL took out, not yet freed. Belongs to the thread of its keyspace.
+/// Data removed by FLUSHDB or FLUSHALL and not yet freed. It must stay on its keyspace's thread.
 #[derive(Debug)]
 pub struct Garbage {
     tables: Vec<Table>,
@@ -313,18 +317,18 @@ impl Garbage {
         Garbage { tables }
     }
 
-    /// How many entries are left.
+    /// Returns the number of entries left to free.
     pub fn entries(&self) -> usize {
         self.tables.iter().map(Table::len).sum()
     }
 
-    /// Frees some `budget` entries, a segment at a time. Whether more is left.
+    /// Frees about `budget` entries, one segment at a time. Returns whether more remain.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         let mut freed = 0;
         while freed < budget {
             let Some(table) = self.tables.last_mut() else { return false };
             match table.pop_segment() {
-                // A segment without entries is work too.
+                // An empty segment also counts as work.
                 Some(segment) => freed += segment.len().max(1),
                 None if table.field_expiries.drop_some(budget) => return true,
                 None => drop(self.tables.pop()),

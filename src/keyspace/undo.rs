@@ -1,16 +1,16 @@
-//! Before-images of keys, by which a script's writes are undone.
+//! Before-images of keys, used to roll back a script's writes.
 //!
-//! An image is a copy of the entry. Collections are copy-on-write and large strings are shared, so making one takes no time in the size of the value; the
-//! next write to the key pays for what it has to copy ([`UndoCost`]).
+//! An image is a copy of the entry. Collections are copy-on-write and large strings are shared, so taking an image does
+//! not copy a large value. The next write to the key pays for what it has to copy ([`UndoCost`]).
 
 use super::entry::Entry;
 use super::expiry::is_due;
 use super::{KeyHash, Keyspace, StrRef, ValueRef};
 
-/// From this length on a string is too long to be copied for one write.
+/// Length from which a string is too expensive to copy for a single write.
 const LONG_STRING_BYTES: usize = 256 << 10;
 
-/// What an image adds to the next write.
+/// The cost that a before-image adds to the next write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UndoCost {
     /// A small value is copied.
@@ -21,7 +21,7 @@ pub enum UndoCost {
     Unbounded,
 }
 
-/// A key as it was, expired or not.
+/// The saved state of a key, including one that is absent or expired.
 pub struct BeforeImage {
     db: usize,
     hash: KeyHash,
@@ -35,7 +35,7 @@ impl BeforeImage {
 }
 
 impl Keyspace {
-    /// Whether even a read changes the key, as it or some of its fields have expired.
+    /// Returns whether the key or any of its fields has expired, in which case even a read modifies it.
     pub fn has_due(&self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64) -> bool {
         let table = &self.tables[db];
         table.find(hash, key).map(|place| table.entry(place)).is_some_and(|entry| {
@@ -43,8 +43,8 @@ impl Keyspace {
         })
     }
 
-    /// `None` if it would cost more than `most`.
-    pub fn before_image(&mut self, db: usize, hash: KeyHash, key: &[u8], most: UndoCost) -> Option<BeforeImage> {
+    /// Takes a before-image of a key. Returns `None` if its cost would exceed `max_cost`.
+    pub fn before_image(&mut self, db: usize, hash: KeyHash, key: &[u8], max_cost: UndoCost) -> Option<BeforeImage> {
         let table = &mut self.tables[db];
         let Some(place) = table.find(hash, key) else { return Some(BeforeImage { db, hash, entry: None }) };
         let entry = table.entry_mut(place);
@@ -54,10 +54,10 @@ impl Keyspace {
             ValueRef::Str(_) | ValueRef::Packed(..) => UndoCost::Small,
             ValueRef::Object(_) => UndoCost::Collection,
         };
-        (cost <= most).then(|| BeforeImage { db, hash, entry: Some(entry.duplicate()) })
+        (cost <= max_cost).then(|| BeforeImage { db, hash, entry: Some(entry.duplicate()) })
     }
 
-    /// Makes the key what it was. Nobody is told.
+    /// Restores a key from its before-image, without recording a change or an event.
     pub fn restore(&mut self, image: BeforeImage) {
         let BeforeImage { db, hash, entry } = image;
         if let Some(place) = self.tables[db].find_hash(&self.hasher, hash) {
@@ -68,8 +68,8 @@ impl Keyspace {
         }
     }
 
-    /// Drops an image. A collection that shares most of its memory with the key's value is dropped at once: waiting for lazy freeing, it would count as
-    /// memory that is about to be free.
+    /// Drops an image. A collection that shares most of its memory with the current value is dropped immediately,
+    /// because the lazy-free queue would wrongly count it as memory about to be freed.
     pub fn discard_image(&self, image: BeforeImage) {
         let Some(entry) = image.entry else { return };
         let ValueRef::Object(before) = entry.value() else { return };

@@ -1,4 +1,4 @@
-//! What a command sees of the keyspace: named keys of one database, read, changed, put and removed.
+//! [`KeyView`], the interface through which commands read, write and delete the keys of one database.
 
 mod claims;
 mod collections;
@@ -15,7 +15,7 @@ use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
 use crate::types::value::{Expiry, Kind, NewStr, StrRef, ValueRef, WrongType};
 
-/// The hash of the last key, with all of the key's bytes in four words, so that a match is exact.
+/// A cache of the last key's hash. It stores all of the key's bytes in four words, so a match is exact.
 #[derive(Clone, Copy)]
 struct Recent {
     length: usize,
@@ -23,13 +23,13 @@ struct Recent {
     hash: KeyHash,
 }
 
-/// Keys up to this length are remembered.
+/// Maximum length of a cached key.
 const RECENT_BYTES: usize = 32;
 
 impl Recent {
     const NONE: Self = Self { length: usize::MAX, words: [0; 4], hash: KeyHash { slot: 0, hash: 0 } };
 
-    /// All bytes of a key of up to 32, in words that overlap where it is shorter.
+    /// Packs a key of up to 32 bytes into four words, which overlap for shorter keys.
     #[inline]
     fn words(key: &[u8]) -> [u64; 4] {
         if let (Some(first), Some(last)) = (key.first_chunk::<8>(), key.last_chunk::<8>()) {
@@ -44,30 +44,30 @@ impl Recent {
     }
 }
 
-/// One database of one shard, at one moment.
+/// One database of one shard, at a fixed time.
 ///
-/// A key whose time has passed is removed at first sight, so no method shows an expired value; other [`ExpiryMode`]s only hide it, or take it as
-/// any other.
+/// An expired key is removed on first access, so no method returns an expired value. Other [`ExpiryMode`]s only hide
+/// the key, or treat it as live.
 pub struct KeyView<'a> {
     space: &'a mut Keyspace,
-    /// Where keys of other cores are, while a command runs that names some.
+    /// Keys borrowed from other shards, if the running command names any.
     borrowed: Option<&'a mut Keyspace>,
-    /// Where the key named last is.
+    /// The keyspace that holds the most recently accessed key.
     home: Home,
-    /// Keys may be elsewhere than in `space`, whatever their slot.
+    /// Whether a key may be outside `space` even if this shard owns its slot.
     is_mixed: bool,
     policy: &'a Policy,
     now_ms: u64,
     db: usize,
     recent: Recent,
-    /// The key given to [`KeyView::know`]: address and length, and its hash.
+    /// The address, length and hash of the key passed to [`KeyView::hint_hash`].
     known: Option<(*const u8, usize, KeyHash)>,
 }
 
 impl<'v> KeyView<'v> {
     /// Panics if there is no such database.
     pub(super) fn new(space: &'v mut Keyspace, db: usize, now_ms: u64, policy: &'v Policy) -> Self {
-        assert!(db < space.tables.len(), "database {db} of {}", space.tables.len());
+        assert!(db < space.tables.len(), "database {db} is out of range 0..{}", space.tables.len());
         Self {
             space,
             borrowed: None,
@@ -81,8 +81,8 @@ impl<'v> KeyView<'v> {
         }
     }
 
-    /// The same view, with the keys of other cores in `borrowed`, to which applies from then on what applies to this keyspace's own: whether keys
-    /// expire, and whether removals are noted.
+    /// Adds the keys borrowed from other shards to the view. `borrowed` takes over this keyspace's expiry mode and its
+    /// setting for recording removals.
     pub fn with_borrowed(self, borrowed: &'v mut Keyspace) -> Self {
         borrowed.expiry_mode = self.space.expiry_mode;
         borrowed.removals.turn(self.space.removals.is_on());
@@ -91,53 +91,53 @@ impl<'v> KeyView<'v> {
 }
 
 impl KeyView<'_> {
-    /// Unix time in milliseconds, the same for the whole command.
+    /// Returns the Unix time in milliseconds, which is fixed for the whole command.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// Whether a key that expires then goes at once. Never for what comes from a primary: the key may get another expiry further on in its stream,
-    /// however late that is applied, and where it goes the primary says so.
+    /// Returns whether setting this expiry must delete the key immediately. Always false for commands from a primary:
+    /// however late they are applied, a later one may extend the expiry, and the primary sends deletions explicitly.
     pub fn is_past(&self, at_ms: u64) -> bool {
         at_ms <= self.now_ms && self.space.expiry_mode != ExpiryMode::Ignored
     }
 
-    /// Whether commands come from a primary, which has checked them: what clients may not say it may.
+    /// Returns whether commands come from a primary. It has validated them, so they may use forms that clients may not.
     pub fn is_from_primary(&self) -> bool {
         self.space.expiry_mode == ExpiryMode::Ignored
     }
 
-    /// Counts a payload of RESTORE that is about to be checked.
+    /// Counts a RESTORE payload that is about to be validated.
     pub fn count_checked_payload(&mut self) {
         self.space.stats.checked_payloads += 1;
     }
 
-    /// The selected database.
+    /// Returns the selected database.
     pub fn db(&self) -> usize {
         self.db
     }
 
-    /// The number of databases.
+    /// Returns the number of databases.
     pub fn databases(&self) -> usize {
         self.space.tables.len()
     }
 
-    /// The same keyspace, looking at another database. Panics if there is no such database.
+    /// Returns a view of another database in the same keyspace. Panics if there is no such database.
     pub fn in_db(&mut self, db: usize) -> KeyView<'_> {
         let (recent, known, is_mixed) = (self.recent, self.known, self.is_mixed);
         let borrowed = self.borrowed.as_deref_mut();
         KeyView { borrowed, recent, known, is_mixed, ..KeyView::new(self.space, db, self.now_ms, self.policy) }
     }
 
-    /// Tells the slot of the key that the next calls will name, when the router has it already.
+    /// Supplies the slot of the key that the next calls will use, if the router has already computed it.
     #[inline]
     pub fn hint(&mut self, key: &[u8], slot: u16) {
         debug_assert_eq!(slot, crate::slots::slot_of(key));
         self.remember(key, Recent::words, slot);
     }
 
-    /// Tells the hash of the key that the next calls will name, when it was computed before. The key is known again by where it lies, so it
-    /// must stay in place as long as this view is used: true of a command's arguments.
+    /// Supplies the precomputed hash of the key that the next calls will use. The key is recognised by its address, so
+    /// it must not move while this view is in use. That holds for a command's arguments.
     #[inline]
     pub fn know(&mut self, key: &[u8], hash: KeyHash) {
         debug_assert_eq!(hash, self.space.hasher.hash(key));
@@ -153,7 +153,7 @@ impl KeyView<'_> {
         hash
     }
 
-    /// The key's hash; the methods that follow work on the keyspace that has the key.
+    /// Returns the key's hash, and selects the keyspace that holds the key for subsequent calls.
     #[inline]
     fn hash(&mut self, key: &[u8]) -> KeyHash {
         let hash = self.find_hash(key);
@@ -181,13 +181,13 @@ impl KeyView<'_> {
         self.remember(key, |_| words, crate::slots::slot_of(key))
     }
 
-    /// The keyspace that has the key named last.
+    /// Returns the keyspace that holds the most recently accessed key.
     #[inline]
     fn space(&mut self) -> &mut Keyspace {
         if self.home == Home::Here { self.space } else { self.foreign_space() }
     }
 
-    /// The table in which the entry at a place is about to change, and where it is there.
+    /// Prepares the entry at `place` for modification. Returns the table and the place to modify.
     #[inline]
     fn table_to_change(&mut self, key: &[u8], place: EntryPlace) -> (&mut Table, EntryPlace) {
         let place = self.place_to_change(key, place);
@@ -197,7 +197,7 @@ impl KeyView<'_> {
         (&mut space.tables[db], place)
     }
 
-    /// Takes out what is at a place.
+    /// Removes and returns the entry at `place`.
     fn remove_at(&mut self, hash: KeyHash, key: &[u8], place: EntryPlace) -> Entry {
         let place = self.place_to_change(key, place);
         let db = self.db;
@@ -210,20 +210,20 @@ impl KeyView<'_> {
         &mut self.space().tables[db]
     }
 
-    /// Notes that the key named last has changed.
+    /// Records a modification of the most recently accessed key.
     #[inline]
     fn modified(&mut self, hash: KeyHash, key: &[u8]) {
         let db = self.db;
         self.space().changes.note(db, hash, key, What::Modified);
     }
 
-    /// Whether anybody may want to know of changes. Whether the owners of visiting keys do, only they know.
+    /// Returns whether changes may have a listener. Always true with borrowed keys, since only their owners know.
     #[inline]
     pub fn is_watched(&self) -> bool {
         self.borrowed.is_some() || self.space.changes.is_recording()
     }
 
-    /// Notes a keyspace event of a key.
+    /// Records a keyspace event for a key.
     #[inline]
     pub fn event(&mut self, key: &[u8], class: EventClass, name: &'static str) {
         if self.is_watched() {
@@ -233,14 +233,14 @@ impl KeyView<'_> {
         }
     }
 
-    /// Notes that the key named last is new.
+    /// Records the creation of the most recently accessed key.
     #[inline]
     fn created(&mut self, hash: KeyHash, key: &[u8]) {
         let db = self.db;
         self.space().changes.note(db, hash, key, What::Event(EventClass::New, "new"));
     }
 
-    /// Where the key is, if it is there and has not expired.
+    /// Returns the key's place if it exists and has not expired.
     #[inline]
     fn look(&mut self, key: &[u8]) -> Option<EntryPlace> {
         let hash = self.hash(key);
@@ -250,7 +250,7 @@ impl KeyView<'_> {
         (!gone).then_some(place)
     }
 
-    /// The same, counting a hit or a miss.
+    /// Looks up a live key, and counts a hit or a miss.
     #[inline]
     fn look_counted(&mut self, key: &[u8]) -> Option<EntryPlace> {
         let found = self.look(key);
@@ -273,18 +273,18 @@ impl KeyView<'_> {
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
         let touched = policy.touched(entry.clock(), now_ms, &mut space.dice);
-        // Within one second an LRU clock stays as it is: no write to the entry's cache line.
+        // An LRU clock changes at most once per second, so this usually avoids dirtying the entry's cache line.
         if touched != entry.clock() {
             entry.set_clock(touched);
         }
     }
 
-    /// Whether the key exists; counts a hit or miss, does not touch the access clock.
+    /// Returns whether the key exists. Counts a hit or miss, but does not update the access clock.
     pub fn exists(&mut self, key: &[u8]) -> bool {
         self.look_counted(key).is_some()
     }
 
-    /// Whether the key exists; counts a hit or miss, and touches the access clock.
+    /// Returns whether the key exists. Counts a hit or miss, and updates the access clock.
     pub fn touch(&mut self, key: &[u8]) -> bool {
         let found = self.look_counted(key);
         if let Some(place) = found {
@@ -293,19 +293,19 @@ impl KeyView<'_> {
         found.is_some()
     }
 
-    /// The type of the value; no hit or miss, no touch.
+    /// Returns the value's type, without updating statistics or the access clock.
     pub fn kind(&mut self, key: &[u8]) -> Option<Kind> {
         let place = self.look(key)?;
         Some(self.table().entry(place).kind())
     }
 
-    /// The value, whatever its type; no hit or miss, no touch.
+    /// Returns the value of any type, without updating statistics or the access clock.
     pub fn value(&mut self, key: &[u8]) -> Option<ValueRef<'_>> {
         let place = self.look(key)?;
         Some(self.table().entry(place).value())
     }
 
-    /// The string at the key, for a reading command: counts a hit or miss, touches the access clock.
+    /// Returns the string at `key` for a read command. Counts a hit or miss, and updates the access clock.
     #[inline]
     pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
         match self.look_counted(key) {
@@ -314,7 +314,7 @@ impl KeyView<'_> {
         }
     }
 
-    /// The string at the key, for a command that goes on to change it: touches the access clock, counts nothing.
+    /// Returns the string at `key` for a write command. Updates the access clock, but counts no hit or miss.
     #[inline]
     pub fn string_to_change(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
         match self.look(key) {
@@ -334,12 +334,12 @@ impl KeyView<'_> {
         Ok(entry.string())
     }
 
-    /// A die for a command that picks at random.
+    /// Returns a random number generator for a command that picks elements at random.
     pub fn dice(&mut self) -> Dice {
         Dice::new(self.space.dice.roll())
     }
 
-    /// Puts an entry where nothing can be seen. What is there and hidden, as its time has passed, is replaced.
+    /// Inserts an entry for a key that appears absent, replacing a hidden expired entry if there is one.
     fn insert_absent(&mut self, hash: KeyHash, key: &[u8], entry: Entry) {
         if let Some(place) = self.table().find(hash, key) {
             self.remove_at(hash, key, place);
@@ -348,7 +348,7 @@ impl KeyView<'_> {
         self.created(hash, key);
     }
 
-    /// Puts a string, whatever was there before.
+    /// Stores a string, replacing any existing value.
     pub fn set_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
         let hash = self.hash(key);
         let Some(place) = self.table().find(hash, key) else { return self.insert(hash, key, value, expiry) };
@@ -368,7 +368,7 @@ impl KeyView<'_> {
         if replaced {
             self.touch_at(place);
         } else {
-            // What was there counts as gone, so this is a new key in its place.
+            // The old key had expired, so this counts as creating a new one.
             let db = self.db;
             let space = self.space();
             space.stats.expired += 1;
@@ -392,8 +392,9 @@ impl KeyView<'_> {
         self.modified(hash, key);
     }
 
-    /// The bytes of the string at the key, made at least `min_len` long by zero bytes; created when absent, unshared when shared,
-    /// no longer an integer. Growth is amortised. Keeps the expiry. Whoever changes them says so with [`Self::changed`].
+    /// Returns the string at `key` as writable bytes, zero-extended to at least `min_len`. Creates a missing key,
+    /// copies a shared value and converts an integer to text. Growth is amortised, and the expiry is kept. A caller
+    /// that modifies the bytes must call [`Self::changed`].
     pub fn string_bytes_mut(&mut self, key: &[u8], min_len: usize) -> Result<&mut [u8], WrongType> {
         let place = match self.look(key) {
             Some(place) => place,
@@ -412,19 +413,19 @@ impl KeyView<'_> {
         Ok(table.entry_mut(place).bytes_mut(min_len))
     }
 
-    /// Whether the string at the key may be changed by a command that only reads: not if another core reads it, too, nor where it is the
-    /// primary that changes things, or nobody while clients are paused.
+    /// Returns whether a read-only command may modify the string at `key`. It may not if another shard is also reading
+    /// the key, on a replica, or while clients are paused.
     pub fn may_touch_up(&mut self, key: &[u8]) -> bool {
         self.space.expiry_mode != ExpiryMode::Hidden
             && self.look(key).is_some_and(|place| !self.table().entry(place).is_lent())
     }
 
-    /// Random bits, for choices that need no secrecy.
+    /// Returns 64 random bits, not suitable for cryptography.
     pub fn roll(&mut self) -> u64 {
         self.space.dice.roll()
     }
 
-    /// Notes that the bytes at the key are others than before.
+    /// Records that the value at `key` was modified.
     #[inline]
     pub fn changed(&mut self, key: &[u8]) {
         if self.is_watched() {
@@ -433,7 +434,7 @@ impl KeyView<'_> {
         }
     }
 
-    /// Removes the key; whether it was there.
+    /// Removes the key, and returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let Some(place) = self.look(key) else { return false };
         let hash = self.hash(key);
@@ -442,7 +443,8 @@ impl KeyView<'_> {
         true
     }
 
-    /// The same for a key that may have expired: nobody is told that it had, and it counts as having been there.
+    /// Removes the key, and returns whether it was stored. An expired key counts as stored, and its expiry is not
+    /// reported.
     pub fn discard(&mut self, key: &[u8]) -> bool {
         let hash = self.hash(key);
         let Some(place) = self.table().find(hash, key) else { return false };
@@ -451,13 +453,15 @@ impl KeyView<'_> {
         true
     }
 
-    /// `None`: no such key. `Some(None)`: no expiry. Unix time in milliseconds otherwise. No touch.
+    /// Returns the expiry in Unix milliseconds: `None` if the key is absent, `Some(None)` if it has no expiry. Does not
+    /// update the access clock.
     pub fn expire_at_ms(&mut self, key: &[u8]) -> Option<Option<u64>> {
         let place = self.look(key)?;
         Some(self.table().entry(place).expire_at_ms())
     }
 
-    /// Sets or clears the expiry; whether the key is there. A time already passed is stored: the next look removes the key.
+    /// Sets or clears the expiry, and returns whether the key exists. A time in the past is stored, and the next lookup
+    /// removes the key.
     pub fn set_expire_at_ms(&mut self, key: &[u8], at_ms: Option<u64>) -> bool {
         let Some(place) = self.look(key) else { return false };
         let (table, place) = self.table_to_change(key, place);

@@ -76,7 +76,7 @@ fn forget_due(model: &mut Model, now_ms: u64) {
     }
 }
 
-/// One step on both; panics where they differ.
+/// Applies one step to the keyspace and the model, and panics if they differ.
 fn apply(space: &mut Keyspace, model: &mut Model, db: usize, key: &[u8], step: Step, now_ms: &mut u64) {
     let policy = Policy { kind: PolicyKind::AllKeysLru, ..Policy::default() };
     let stats = space.stats();

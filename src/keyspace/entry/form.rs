@@ -1,4 +1,4 @@
-//! How an entry holds its value.
+//! The encodings in which an entry stores its value.
 
 use bytes::{Bytes, BytesMut};
 
@@ -6,7 +6,7 @@ use super::{SHARED_BYTES, parse_canonical};
 use crate::keyspace::{Kind, NewCollection, NewStr};
 use crate::types::Object;
 
-/// How the value is held. Bits 24 and up of the header's first word.
+/// The value's encoding, stored from bit 24 of the first header word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Encoding {
     Int = 0,
@@ -20,7 +20,7 @@ pub(super) enum Encoding {
     PackedSet = 5,
     PackedZset = 6,
     PackedHash = 7,
-    /// A `Box<Object>`, whose variant this names too.
+    /// A `Box<Object>`. This and the following encodings also identify the object's variant.
     List = 8,
     Set = 9,
     Zset = 10,
@@ -48,7 +48,7 @@ impl Encoding {
             10 => Self::Zset,
             11 => Self::Hash,
             12 => Self::Stream,
-            other => unreachable!("no value has form {other}"),
+            other => unreachable!("invalid value encoding {other}"),
         }
     }
 
@@ -58,7 +58,7 @@ impl Encoding {
             Kind::Set => Self::PackedSet,
             Kind::Zset => Self::PackedZset,
             Kind::Hash => Self::PackedHash,
-            Kind::String | Kind::Stream => unreachable!("no packed form of a {}", kind.name()),
+            Kind::String | Kind::Stream => unreachable!("a {} has no packed encoding", kind.name()),
         }
     }
 
@@ -69,7 +69,7 @@ impl Encoding {
             Kind::Zset => Self::Zset,
             Kind::Hash => Self::Hash,
             Kind::Stream => Self::Stream,
-            Kind::String => unreachable!("a string is no object"),
+            Kind::String => unreachable!("a string has no object encoding"),
         }
     }
 
@@ -86,7 +86,7 @@ impl Encoding {
     }
 }
 
-/// A value in the shape it will be stored in.
+/// A value converted to the encoding in which it will be stored.
 pub(super) enum Shaped<'a> {
     Int(i64),
     Inline(&'a [u8]),

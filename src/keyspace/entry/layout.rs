@@ -9,7 +9,7 @@ use crate::types::Object;
 
 const HEADER_BYTES: usize = 8;
 const LENGTHS_AT: usize = 4;
-/// In place of a key length: the lengths are behind, as they are large.
+/// Sentinel key length: the real lengths are too large for this field and follow it.
 const WIDE: u32 = 0xff;
 const WIDE_HEADER_BYTES: usize = 16;
 const WIDE_LENGTHS_AT: usize = 8;
@@ -19,11 +19,11 @@ pub(super) const MAX_NARROW_VALUE: usize = (1 << (u32::BITS - KEY_LENGTH_BITS)) 
 const EXPIRY_BYTES: usize = 8;
 const ALIGN: usize = 8;
 
-/// What a header says of lengths.
+/// The key and value lengths stored in a header.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Lengths {
     pub(super) key: usize,
-    /// 0 of a value that is not inline.
+    /// 0 if the value is not inline.
     pub(super) value: usize,
     pub(super) wide: bool,
 }
@@ -34,7 +34,7 @@ impl Lengths {
         Self { key, value, wide: key > MAX_NARROW_KEY || value > MAX_NARROW_VALUE }
     }
 
-    /// Of another value in the same block, if its header has room for that.
+    /// Returns these lengths with a new value length, or `None` if the header is too narrow for it.
     #[inline]
     pub(super) fn with_value(self, value: usize) -> Option<Self> {
         (self.wide || value <= MAX_NARROW_VALUE).then_some(Self { value, ..self })
@@ -45,7 +45,7 @@ impl Lengths {
         if self.wide { WIDE_HEADER_BYTES } else { HEADER_BYTES }
     }
 
-    /// Where the key begins.
+    /// Returns the offset of the key.
     #[inline]
     pub(super) fn key_at(self, has_expiry: bool) -> usize {
         self.header_bytes() + if has_expiry { EXPIRY_BYTES } else { 0 }
@@ -55,7 +55,7 @@ impl Lengths {
     /// The block begins with a header.
     #[inline]
     pub(super) unsafe fn read(block: *const u8) -> Self {
-        // SAFETY: the field is aligned and always there, and says itself whether the other two are.
+        // SAFETY: this field is aligned and always present, and it indicates whether the two wide fields follow.
         unsafe {
             let lengths = block.add(LENGTHS_AT).cast::<u32>().read();
             if lengths & WIDE != WIDE {
@@ -71,10 +71,10 @@ impl Lengths {
     /// The block has a header of this width.
     #[inline]
     pub(super) unsafe fn write(self, block: *mut u8) {
-        // What a header cannot say would be freed as something else.
-        assert!(!self.wide || u32::try_from(self.value).is_ok(), "a value of {} bytes in an entry", self.value);
+        // A truncated length would make the block be freed with the wrong size.
+        assert!(!self.wide || u32::try_from(self.value).is_ok(), "inline value too long: {} bytes", self.value);
         let narrow = self.key as u32 | (self.value as u32) << KEY_LENGTH_BITS;
-        // SAFETY: the caller's promise; the fields are aligned as the block is.
+        // SAFETY: guaranteed by the caller. The block's alignment also aligns the fields.
         unsafe {
             block.add(LENGTHS_AT).cast::<u32>().write(if self.wide { WIDE } else { narrow });
             if self.wide {
@@ -121,5 +121,5 @@ const _: () = assert!(align_of::<Bytes>() <= ALIGN && align_of::<BytesMut>() <= 
 #[inline]
 pub(super) fn layout(size: usize) -> Layout {
     // Keys and inline values have 32-bit lengths, so the size cannot overflow.
-    Layout::from_size_align(size, ALIGN).unwrap_or_else(|_| unreachable!("an entry of {size} bytes"))
+    Layout::from_size_align(size, ALIGN).unwrap_or_else(|_| unreachable!("entry too large: {size} bytes"))
 }

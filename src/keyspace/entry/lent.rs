@@ -1,12 +1,13 @@
-//! An entry that stays with its owner while other cores read it.
+//! Lent entries, which stay with their owner while other shards read them.
 //!
-//! Whoever holds such an entry, the owner included, can look at it and set its access clock. Changing it panics, and dropping it frees nothing.
+//! Every holder of a lent entry, including the owner, can read it and set its access clock. Modifying it panics, and
+//! dropping it frees nothing.
 
 use std::ops::Deref;
 
 use super::{ADDRESS, Entry, LENT_BIT};
 
-/// What another core gets: the entry to look at.
+/// A read-only alias of an entry, held by another shard.
 #[derive(Debug)]
 pub struct Lent(Entry);
 
@@ -19,39 +20,40 @@ impl Deref for Lent {
 }
 
 impl Lent {
-    /// The same for a table, whose entries can be told by [`Entry::is_lent`].
+    /// Converts the alias to an `Entry` for storage in a table. [`Entry::is_lent`] still identifies it.
     pub fn into_entry(self) -> Entry {
         self.0
     }
 
-    /// Takes back what [`Lent::into_entry`] gave; an entry that is not lent stays an entry.
+    /// Reverses [`Lent::into_entry`]. Returns the entry as `Err` if it is not lent.
     pub fn of(entry: Entry) -> Result<Lent, Entry> {
         if entry.is_lent() { Ok(Lent(entry)) } else { Err(entry) }
     }
 }
 
 impl Entry {
-    /// Whether another core reads it, too, or owns it. Read from the pointer.
+    /// Returns whether the entry is shared with another shard, without dereferencing the pointer.
     #[inline]
     pub fn is_lent(&self) -> bool {
         self.tagged.addr().get() & LENT_BIT != 0
     }
 
-    /// The entry for another core to read, until [`Entry::end_lending`].
+    /// Returns an alias that another shard can read until [`Entry::end_lending`].
     pub fn lend(&mut self) -> Lent {
         self.share();
         self.set_bits(self.tagged.addr().get() & !ADDRESS | LENT_BIT);
         Lent(Entry { tagged: self.tagged })
     }
 
-    /// For the owner, once all that was lent of it is gone: it is an entry as any other.
+    /// Makes the entry writable again. The owner calls this once all aliases are gone.
     pub fn end_lending(&mut self) {
         self.set_bits(self.tagged.addr().get() & !ADDRESS & !LENT_BIT);
     }
 
-    /// Guards everything that changes an entry. Those who may meet a lent one ask [`Entry::is_lent`] before.
+    /// Panics if the entry is lent. Guards every mutation, so callers that may see a lent entry check
+    /// [`Entry::is_lent`] first.
     #[inline]
     pub(super) fn assert_not_lent(&self) {
-        assert!(!self.is_lent(), "an entry changes that another core reads");
+        assert!(!self.is_lent(), "cannot modify an entry that is lent to another shard");
     }
 }

@@ -12,8 +12,8 @@ use crate::base::memory::{Moves, is_sparse};
 use crate::types::Object;
 
 impl Entry {
-    /// Moves what stands alone of the entry's block and of its value. What others refer to stays where it is. A large collection takes several calls:
-    /// returns where in it to go on; 0 is the start, and as an answer the end.
+    /// Reallocates the parts of the entry and its value that are on sparse pages. Shared memory is not moved. A large
+    /// collection takes several calls: pass 0 as `position` to start, then the returned cursor, until that is 0.
     pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
         moves.seen += 1;
         if self.is_lent() {
@@ -21,7 +21,7 @@ impl Entry {
         }
         let shape = self.shape();
         let mut next = 0;
-        // SAFETY: the form says what stands there; `&mut self` makes it exclusive.
+        // SAFETY: the encoding specifies the stored type, and `&mut self` makes the access exclusive.
         unsafe {
             let value = self.block().add(shape.value_at);
             match Encoding::of(self.word()) {
@@ -40,8 +40,8 @@ impl Entry {
                 }
             }
         }
-        // SAFETY: the block is this entry's and lives; its layout follows from the shape. What it holds may be moved, as Rust's values may, and the
-        // old block is freed without dropping it.
+        // SAFETY: the entry owns this live block, whose layout follows from the shape. Its contents can be moved
+        // bitwise like any Rust value, and the old block is freed without dropping them.
         unsafe {
             let old = self.block();
             if is_sparse(&*old)

@@ -1,14 +1,15 @@
-//! One database of one shard: its segments, the directory over them, and the counts that INFO shows.
+//! The hash table of one database on one shard: its segments, their directory, and the counts that INFO shows.
 //!
 //! Invariants
-//! - the key at position p is in the segment that the directory names for p, and nowhere else
-//! - an insertion moves the entries of one segment at most, unless the positions of all of them agree in further bits, when each such
-//!   bit costs one more directory step and no move
-//! - `len`, `volatile` and `expiry_sum_ms` are exact; every change of an entry's expiry comes through here
-//! - no segment that a snapshot has still to write is merged with one that it has not
-//! - no expiry is earlier than `next_due_ms`
+//! - The key at position p is only in the segment that the directory maps p to.
+//! - An insertion moves the entries of at most one segment. If all their positions share further bits, each such bit
+//!   costs one more directory step but no move.
+//! - `len`, `volatile` and `expiry_sum_ms` are exact, because every change of an entry's expiry goes through the table.
+//! - A segment that a snapshot has yet to write is never merged with one that it has written.
+//! - No expiry is earlier than `next_due_ms`.
 //!
-//! Whatever takes a position takes one of the shard's range, unless it says otherwise. That reaches from its first slot to its last, over any gaps.
+//! Unless stated otherwise, position arguments must lie in the shard's range, which spans its first slot to its last,
+//! including any gaps.
 
 pub mod transfer;
 
@@ -26,10 +27,10 @@ use super::{NewCollection, NewStr};
 use crate::slots::SLOTS;
 use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN};
 
-/// Random picks before a walk takes over; a pick fails on a sparse segment or chunk.
+/// Random picks attempted before falling back to a walk. A pick can fail on a sparse segment or chunk.
 const PICKS: usize = 100;
 
-/// Where an entry is, until the next insertion or removal.
+/// The location of an entry, valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryPlace {
     pub segment: u32,
@@ -44,16 +45,16 @@ pub struct Table {
     volatile: usize,
     expiry_sum_ms: u128,
     segment_table_bytes: usize,
-    /// Entries with an expiry in each chunk of segments, so that rare ones are found without passing all segments.
+    /// Number of entries with an expiry per arena chunk, for finding rare ones without visiting every segment.
     volatile_in_chunk: Vec<u32>,
     pub(super) next_due_ms: u64,
-    /// The hashes with fields that expire.
+    /// The index of hashes with expiring fields.
     pub(super) field_expiries: FieldExpiries,
-    /// The earliest expiry seen or set since the active cycle's present walk began.
+    /// The earliest expiry seen or set since the active expiry cycle began its current walk.
     pub(super) walk_earliest_ms: u64,
-    /// Where that walk stands.
+    /// The position at which the active expiry cycle resumes.
     pub(super) walk_at: u64,
-    /// While a snapshot has something to write of this table.
+    /// Set while a snapshot has yet to write part of this table.
     pub(super) cut: Option<SnapshotProgress>,
 }
 
@@ -90,34 +91,34 @@ impl Table {
         self.segments.len()
     }
 
-    /// Mean time to live of the keys that have one, in milliseconds; 0 without any.
+    /// Returns the mean TTL in milliseconds of the keys that have one, or 0 if none does.
     pub fn average_ttl_ms(&self, now_ms: u64) -> u64 {
         let mean = self.expiry_sum_ms.checked_div(self.volatile as u128).unwrap_or(0);
         u64::try_from(mean).unwrap_or(u64::MAX).saturating_sub(now_ms)
     }
 
-    /// Bytes of everything but the entries.
+    /// Returns the table's memory in bytes, excluding the entries.
     pub fn overhead_bytes(&self) -> usize {
         self.segment_table_bytes + self.segments.heap_bytes() + self.directory.heap_bytes()
     }
 
-    /// Where a walk from that cursor starts, `None` when it is past the end. Any number will do.
+    /// Returns the position at which a walk from `cursor` starts, or `None` if it is past the end. Any value is valid.
     pub fn enter(&self, cursor: u64) -> Option<u64> {
         (cursor <= self.directory.last()).then(|| cursor.max(self.directory.first()))
     }
 
-    /// The same for a walk that was begun when the shard may have had other slots.
+    /// Clamps a position to the table's range, which may have changed since a walk began.
     pub fn nearest(&self, position: u64) -> u64 {
         position.clamp(self.directory.first(), self.directory.last())
     }
 
-    /// The segment at a position, and the last position it covers, which may be behind the shard's range.
+    /// Returns the segment at `position` and the last position that it covers, which may be beyond the shard's range.
     pub fn segment_at(&self, position: u64) -> (u32, u64) {
         let number = self.directory.find(position);
         (number, position | self.segments.get(number).free_bits())
     }
 
-    /// Where the walk goes on behind a segment that ends at that position.
+    /// Returns the position after `last`, or `None` at the end of the table's range.
     pub fn behind(&self, last: u64) -> Option<u64> {
         last.checked_add(1).filter(|next| *next <= self.directory.last())
     }
@@ -127,7 +128,8 @@ impl Table {
         self.segments.get(number)
     }
 
-    /// The segments that may have keys of these slots, each with the slots that it covers wholly or in part.
+    /// Iterates over the segments that may hold keys of these slots, each with the slots that it fully or partly
+    /// covers.
     pub fn segments_of(&self, slots: Range<u16>) -> impl Iterator<Item = (&Segment, RangeInclusive<u16>)> {
         let mut at = self.enter(positions(&slots).0);
         std::iter::from_fn(move || {
@@ -139,7 +141,7 @@ impl Table {
         })
     }
 
-    /// The first entry from a position on whose time has not passed, segment by segment.
+    /// Finds an unexpired entry, searching segment by segment from the one at `from`.
     pub fn find_live(&self, from: u64, now_ms: u64) -> Option<EntryPlace> {
         let mut at = Some(self.nearest(from));
         while let Some(position) = at {
@@ -154,19 +156,19 @@ impl Table {
         None
     }
 
-    /// The segment that has, or would have, keys of that hash.
+    /// Returns the segment in which a key with this hash belongs.
     pub(super) fn segment_of(&self, hash: KeyHash) -> u32 {
         self.directory.find(hash.position())
     }
 
-    /// The slots that a segment's keys can be in.
+    /// Returns the range of slots that a segment's keys can be in.
     pub(super) fn slots_of(&self, hasher: &Hasher, segment: &Segment) -> RangeInclusive<u16> {
         let position = segment.iter().next().map_or(0, |entry| hasher.position(entry.key()));
         let free = if segment.len() > 0 { segment.free_bits() } else { u64::MAX };
         slot_at(self.nearest(position & !free))..=slot_at(self.nearest(position | free))
     }
 
-    /// Whether a snapshot still has to write that segment.
+    /// Returns whether the running snapshot has yet to write the segment.
     pub(super) fn is_unwritten(&self, number: u32) -> bool {
         self.cut.is_some_and(|cut| self.segments.get(number).version < cut.epoch)
     }
@@ -183,7 +185,7 @@ impl Table {
         Some(EntryPlace { segment, bucket })
     }
 
-    /// Brings the entries of these keys close; see the module `prefetch`.
+    /// Prefetches the entries of these keys. See the `prefetch` module.
     pub fn prefetch(&self, keys: &[KeyHash]) {
         for keys in keys.chunks(prefetch::AT_ONCE) {
             self.prefetch_some(keys);
@@ -207,7 +209,7 @@ impl Table {
         }
     }
 
-    /// The entry of that hash, whatever its key.
+    /// Finds an entry by its hash alone, without comparing keys.
     pub fn find_hash(&self, hasher: &Hasher, hash: KeyHash) -> Option<EntryPlace> {
         let segment = self.directory.find(hash.position());
         let same = |entry: &Entry| hasher.hash(entry.key()) == hash;
@@ -221,14 +223,14 @@ impl Table {
         entry
     }
 
-    /// For changes that leave the expiry as it is.
+    /// Borrows an entry mutably. The caller must not change its expiry.
     #[inline]
     pub fn entry_mut(&mut self, place: EntryPlace) -> &mut Entry {
         let Some(entry) = self.segments.get_mut(place.segment).get_mut(place.bucket) else { stale(place) };
         entry
     }
 
-    /// Puts an entry whose key is not there.
+    /// Inserts an entry whose key is absent.
     pub fn insert(&mut self, hasher: &Hasher, hash: KeyHash, entry: Entry) -> EntryPlace {
         let position = hash.position();
         let mut number = self.directory.find(position);
@@ -247,11 +249,11 @@ impl Table {
         EntryPlace { segment: number, bucket }
     }
 
-    /// Splits the segment at the position. The segment that has the position now.
+    /// Splits the segment at `position`, and returns the half that covers `position`.
     #[cold]
     fn split(&mut self, hasher: &Hasher, position: u64, number: u32) -> u32 {
         let free = self.segments.get(number).free_bits();
-        // Of what it covers only the shard's part counts.
+        // Only the part of the segment within the shard's range counts.
         let bit = (self.nearest(position & !free) ^ self.nearest(position | free)).leading_zeros() as u8;
         let segment = self.segments.get_mut(number);
         let before = segment.table_bytes();
@@ -271,7 +273,8 @@ impl Table {
         entry
     }
 
-    /// Removes an entry and leaves its segment otherwise as it is; [`Table::tidy`] must follow once places are no longer needed.
+    /// Removes an entry without shrinking or merging its segment. Call [`Table::shrink_or_merge`] once no `EntryPlace`
+    /// is in use.
     pub(super) fn take(&mut self, place: EntryPlace) -> Entry {
         let Some(entry) = self.segments.get_mut(place.segment).take(place.bucket) else { stale(place) };
         self.len -= 1;
@@ -289,7 +292,8 @@ impl Table {
         segment.shrink();
         self.segment_table_bytes = self.segment_table_bytes - before + segment.table_bytes();
         let len = segment.len();
-        // Of two neighbours that could merge one has at most half; looking at the other each time would cost every removal a miss.
+        // If two neighbours can merge, one has at most half of the limit. Checking the neighbour on every removal would
+        // cost a cache miss.
         if len <= MAX_MERGED_LEN / 2 && len.is_multiple_of(4) {
             self.merge_around(position);
         }
@@ -320,7 +324,7 @@ impl Table {
         }
     }
 
-    /// Another value and expiry at a place.
+    /// Replaces the value and expiry of the entry at `place`.
     pub fn assign(&mut self, place: EntryPlace, value: NewStr<'_>, expire_at_ms: Option<u64>) {
         let old = self.entry(place).expire_at_ms();
         self.entry_mut(place).assign(value, expire_at_ms);
@@ -369,7 +373,7 @@ impl Table {
         }
     }
 
-    /// The count of entries with an expiry in a segment's chunk.
+    /// Returns the counter of entries with an expiry for the segment's arena chunk.
     #[inline]
     fn volatile_near(&mut self, segment: u32) -> &mut u32 {
         let chunk = segment as usize / CHUNK_CELLS;
@@ -379,15 +383,15 @@ impl Table {
         &mut self.volatile_in_chunk[chunk]
     }
 
-    /// Makes the segment's bound exact after its due entries were removed.
+    /// Recomputes and returns the segment's earliest expiry, after its expired entries were removed.
     pub(super) fn tighten(&mut self, number: u32) -> u64 {
         let segment = self.segments.get_mut(number);
         segment.tighten_earliest();
         segment.earliest_ms
     }
 
-    /// A segment that holds entries, each with a chance by what it holds, so that a random entry of it is a fair pick. `None` when
-    /// luck fails or there is none.
+    /// Picks a non-empty segment with probability proportional to its length, so that a random entry of it is a uniform
+    /// pick. Returns `None` if all attempts fail.
     pub fn pick_segment(&self, dice: &mut Dice) -> Option<u32> {
         for _ in 0..PICKS {
             let Some(number) = self.segments.pick(dice.roll()) else { continue };
@@ -398,7 +402,7 @@ impl Table {
         None
     }
 
-    /// The first segment with entries from a random position on, around the end.
+    /// Returns the first non-empty segment from a random position onwards, wrapping around.
     pub fn walk_to_segment(&self, dice: &mut Dice) -> Option<u32> {
         let (first, range) = (self.directory.first(), self.directory.last() - self.directory.first());
         let start = first + ((u128::from(dice.roll()) * u128::from(range)) >> 64) as u64;
@@ -419,7 +423,7 @@ impl Table {
         }
     }
 
-    /// A segment that holds an entry with an expiry, near a random one.
+    /// Returns a segment that has an entry with an expiry, searching from a random segment.
     pub fn find_volatile_segment(&self, dice: &mut Dice) -> Option<u32> {
         let chunks = self.volatile_in_chunk.len();
         let start = dice.below(chunks.max(1));
@@ -430,7 +434,7 @@ impl Table {
         Some((chunk * CHUNK_CELLS + cell) as u32)
     }
 
-    /// A random entry, `None` of an empty table.
+    /// Picks a random entry. Returns `None` if the table is empty.
     pub fn pick(&self, dice: &mut Dice) -> Option<EntryPlace> {
         if self.len == 0 {
             return None;
@@ -442,13 +446,13 @@ impl Table {
         Some(EntryPlace { segment, bucket: dice.below(self.segment(segment).len()) })
     }
 
-    /// Cells that [`Table::pop_segment`] has not taken out yet.
+    /// Returns the number of arena cells that [`Table::pop_segment`] has not removed yet.
     #[cfg(test)]
     pub(super) fn segments_left(&self) -> usize {
         (0..).map(|chunk| self.segments.cells(chunk).len()).take_while(|cells| *cells > 0).sum()
     }
 
-    /// Another collection at a place, with the same expiry of the key.
+    /// Replaces the value at `place` with a collection, keeping the key's expiry.
     pub fn assign_collection(&mut self, place: EntryPlace, hash: KeyHash, value: NewCollection<'_>) {
         let entry = self.entry_mut(place);
         let before = entry.field_expiry();
@@ -457,7 +461,7 @@ impl Table {
         self.field_expiries.note(hash, before, after);
     }
 
-    /// Takes segments out for dropping; the table must not be used otherwise any more.
+    /// Removes one segment for dropping. After the first call, the table must not be used for anything else.
     pub(super) fn pop_segment(&mut self) -> Option<Segment> {
         let segment = self.segments.pop()?;
         self.len -= segment.len();
@@ -465,7 +469,8 @@ impl Table {
     }
 }
 
-/// The first and the last position of a range of slots. Of none, those of a slot beside it: a table covers something at any time.
+/// Returns the first and last position of a slot range. An empty range maps to an adjacent slot, because a table always
+/// covers at least one.
 fn positions(slots: &Range<u16>) -> (u64, u64) {
     let first = slots.start.min(SLOTS - 1);
     (first_position(first), first_position(first.max(slots.end.saturating_sub(1))) | (first_position(1) - 1))

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use std::time::Instant;
 
 impl Table {
-    /// Walks everything and holds it against the invariants.
+    /// Walks the whole table and asserts its invariants.
     pub fn check(&self, hasher: &Hasher) {
         let (mut len, mut volatile, mut bytes, mut count, mut sum) = (0, 0, 0, 0, 0u128);
         let (first, end) = (self.directory.first(), self.directory.last());
@@ -97,18 +97,18 @@ fn grows_and_returns_to_nothing() {
         }
         table.check(&hasher);
         assert_eq!(table.segments(), 1);
-        // A chunk of segments stays while one of them is in use.
+        // An arena chunk stays allocated while any of its segments is in use.
         assert!(table.overhead_bytes() < 24 << 10, "{}", table.overhead_bytes());
     }
 }
 
-/// What two cores do with the keys of their slots.
+/// An operation on the keys or slots of two shards.
 #[derive(Clone, Debug)]
 enum Step {
-    /// Keys from a number on come, or go.
+    /// Adds a range of numbered keys. `Remove` deletes such a range.
     Add(usize, usize),
     Remove(usize, usize),
-    /// The second has the slots from this one on, apart from the pinned ones.
+    /// Gives the second shard all slots from this one onwards, except the pinned ones.
     Move(u16, Vec<(u16, usize)>),
 }
 
@@ -128,9 +128,9 @@ fn name(n: usize) -> String {
     if n.is_multiple_of(3) { format!("{{tag}}{n}") } else { format!("key:{n}") }
 }
 
-/// Moves the keys of the cores 1 and 2 to where the next map has them, and checks both tables.
+/// Moves the keys of shards 1 and 2 to their owners in `next`, and checks both tables.
 fn move_slots(tables: &mut [Table; 2], hasher: &Hasher, map: &mut SlotMap, next: SlotMap) {
-    let slots = [1, 2].map(|core| (map.slots_of(core), next.slots_of(core)));
+    let slots = [1, 2].map(|shard| (map.slots_of(shard), next.slots_of(shard)));
     tables.chunks_mut(1).zip(&slots).for_each(|(table, (old, new))| Table::change_slots(table, old, &old.union(new)));
     for giver in 0..2 {
         for SlotHandover { slots, to } in map.handovers(giver + 1, &next) {
@@ -143,7 +143,7 @@ fn move_slots(tables: &mut [Table; 2], hasher: &Hasher, map: &mut SlotMap, next:
     *map = next;
 }
 
-/// Two cores share the slots of a range, between two others.
+/// Returns a map in which shards 1 and 2 split `slots` at `border`, and two other shards own the rest.
 fn map_of(slots: Range<u16>, border: u16) -> SlotMap {
     SlotMap::with_counts(&[slots.start, border - slots.start, slots.end - border, SLOTS - slots.end])
         .expect("all slots")
@@ -158,7 +158,7 @@ proptest! {
         let (from, to) = (ends.0, SLOTS - ends.1);
         let fits = |n: &usize| (from..to).contains(&slot_of(name(*n).as_bytes()));
         let mut map = map_of(from..to, (from + to) / 2);
-        let mut tables = [1, 2].map(|core| Table::new(&map.range_of(core)));
+        let mut tables = [1, 2].map(|shard| Table::new(&map.range_of(shard)));
         let mut present = std::collections::BTreeSet::new();
         let owner = |map: &SlotMap, n: usize| map.core_of_key(name(n).as_bytes()) - 1;
         for step in steps.into_iter().chain([Step::Remove(0, 6000)]) {
@@ -174,7 +174,7 @@ proptest! {
                     }
                 },
                 Step::Move(slot, pins) => {
-                    let pins = pins.into_iter().map(|(slot, core)| (slot.clamp(from, to - 1), core + 1));
+                    let pins = pins.into_iter().map(|(slot, shard)| (slot.clamp(from, to - 1), shard + 1));
                     move_slots(&mut tables, &hasher, &mut map, map_of(from..to, slot.clamp(from, to)).pinning(pins));
                 }
             }
@@ -212,7 +212,7 @@ fn all_keys_in_one_slot() {
     assert_eq!(table.segments(), 1);
 }
 
-/// Keys whose positions collide cannot be found in reasonable time, so these entries share one key and differ in their tag.
+/// Finding keys with colliding positions is infeasible, so these entries share one key and differ in their tag.
 #[test]
 fn all_keys_at_one_position() {
     let hasher = Hasher::new(3);
@@ -237,7 +237,7 @@ fn all_keys_at_one_position() {
 fn picks_are_fair() {
     let hasher = Hasher::new(3);
     let mut table = Table::new(&(0..SLOTS));
-    // Half of the keys in one slot, half spread.
+    // Half of the keys are in one slot, and half are spread out.
     let keys = 2000;
     for n in 0..keys {
         fill(&mut table, &hasher, if n % 2 == 0 { format!("{{tag}}{n}") } else { format!("spread:{n}") }, None);
@@ -267,7 +267,8 @@ fn rare_expiries_are_found() {
     assert_eq!(table.find_volatile_segment(&mut Dice::new(1)), None);
 }
 
-/// Bytes a key beside key and value (resident ones count in the first line only, later ones reuse memory), and the longest insertion. `cargo test --release --lib million -- --ignored --nocapture`
+/// Measures the overhead per key and the slowest insertion. Resident memory is meaningful only in the first line,
+/// because later runs reuse memory. Run with `cargo test --release --lib million -- --ignored --nocapture`.
 #[test]
 #[ignore = "a measurement: two million keys"]
 fn million_keys() {
@@ -316,12 +317,12 @@ fn a_large_table_moves_by_whole_segments_in_either_direction() {
     assert!((exact / 2..=2 * exact).contains(&tables[0].estimate_transfers(tagged)));
     let ranges =
         [SLOTS - 1, tagged + 1, tagged, 1, 0, tagged, tagged + 1, 77, SLOTS].map(|border| map_of(0..SLOTS, border));
-    // The slot leaves a gap, and stays while all around it go.
+    // The pinned slot leaves a gap, and stays in place while the slots around it move.
     let pinned = [(SLOTS, 2), (SLOTS, 1), (1, 1), (1, 2), (SLOTS - 1, 2)];
-    let pinned = pinned.map(|(border, core)| map_of(0..SLOTS, border).pinning([(tagged, core)]));
+    let pinned = pinned.map(|(border, shard)| map_of(0..SLOTS, border).pinning([(tagged, shard)]));
     for next in ranges.into_iter().chain(pinned) {
-        for (table, core) in tables.iter().zip(1..) {
-            let handovers = map.handovers(core, &next);
+        for (table, shard) in tables.iter().zip(1..) {
+            let handovers = map.handovers(shard, &next);
             let transfers = handovers.iter().map(|handover| table.transfers_of(&handover.slots, usize::MAX));
             assert!(transfers.sum::<usize>() < segments + 300);
         }

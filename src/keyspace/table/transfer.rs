@@ -1,7 +1,9 @@
-//! Slots that leave one table for another. All tables of a node order keys alike, so a segment fits into the other table as it is.
+//! Transfers slots from one table to another. All tables of a node order keys the same way, so a segment can move
+//! unchanged.
 //!
-//! Entries are read only in the two segments at the ends of the range, and in a table with expiring fields, whose index has to follow them.
-//! Work is counted in *transfers*: one for each segment, about half a microsecond, and one for each entry that moves alone or has expiring fields.
+//! Entries are read only in the two segments at the ends of the range, and in tables with expiring fields, whose index
+//! entries must move too. Work is counted in *transfers*: one per segment (about half a microsecond), and one per entry
+//! that moves individually or has expiring fields.
 
 use std::ops::Range;
 
@@ -11,29 +13,30 @@ use crate::keyspace::hash::{Hasher, KeyHash, first_position};
 use crate::keyspace::segment::Segment;
 use crate::slots::{SLOT_BITS, SlotSet, slot_of};
 
-/// Keys between two tables.
+/// Keys in transit between two tables.
 #[derive(Debug, Default)]
 pub struct Detached {
-    /// Each with the first position that it covers.
+    /// Whole segments, each with the first position that it covers.
     segments: Vec<(u64, Segment)>,
     /// The earliest field expiry of hashes in those segments.
     field_expiries: Vec<(KeyHash, u64)>,
-    /// From segments that cover other slots too.
+    /// Individual entries from segments that also cover other slots.
     entries: Vec<Entry>,
 }
 
 impl Table {
-    /// The transfers that moving all slots takes.
+    /// Returns the number of transfers needed to move all slots.
     pub fn transfers(&self) -> usize {
         self.segments() * self.transfers_a_segment()
     }
 
-    /// On average. Reading its entries in search of expiring fields takes about as long as moving it.
+    /// Returns the average transfers per segment. Searching a segment for expiring fields takes about as long as moving
+    /// it.
     fn transfers_a_segment(&self) -> usize {
         1 + self.field_expiries.len().div_ceil(self.segments())
     }
 
-    /// Those of some slots. Counting stops above `enough`.
+    /// Returns the number of transfers needed to move `slots`. Counting stops above `enough`.
     pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
         let (mut count, each) = (0, self.transfers_a_segment());
         for (segment, covered) in self.segments_of(slots.clone()) {
@@ -46,13 +49,14 @@ impl Table {
         count
     }
 
-    /// Those of one slot that fills many segments, within a factor of two: hashes are even, so all of its segments are about as deep as the first.
+    /// Estimates, within a factor of two, the transfers for a slot that fills many segments. Hashes are uniform, so all
+    /// its segments are about as deep as the first.
     pub fn estimate_transfers(&self, slot: u16) -> usize {
         let depth = self.segment(self.directory.find(first_position(slot))).depth;
         self.transfers_a_segment() << u32::from(depth).saturating_sub(SLOT_BITS).min(u32::BITS)
     }
 
-    /// Takes the keys of these slots out. [`Table::change_slots`] frees the empty segments that this leaves.
+    /// Removes the keys of these slots. [`Table::change_slots`] frees the empty segments that remain.
     pub fn detach(&mut self, hasher: &Hasher, slots: &Range<u16>) -> Detached {
         let (first, last) = positions(slots);
         let mut detached = Detached::default();
@@ -97,7 +101,7 @@ impl Table {
         }
     }
 
-    /// Takes in keys of slots that this table has got with [`Table::change_slots`].
+    /// Adds the keys of slots that this table has gained through [`Table::change_slots`].
     pub fn attach(&mut self, hasher: &Hasher, Detached { segments, field_expiries, mut entries }: Detached) {
         for (start, segment) in segments {
             match self.vacancy(hasher, start, start | segment.free_bits()) {
@@ -113,7 +117,8 @@ impl Table {
         }
     }
 
-    /// Splits until an empty segment covers exactly these positions. `None` if several cover them already.
+    /// Splits until one empty segment covers exactly `first..=last`, and returns it. Returns `None` if several segments
+    /// already cover the range.
     fn vacancy(&mut self, hasher: &Hasher, first: u64, last: u64) -> Option<u32> {
         let mut number = self.directory.find(first);
         loop {
@@ -126,10 +131,10 @@ impl Table {
         }
     }
 
-    /// Puts a segment in the place of another one, and keeps the table's counts exact.
+    /// Replaces a segment and updates the table's counts. Returns the old segment.
     fn replace_segment(&mut self, number: u32, mut new: Segment) -> Segment {
         let old = std::mem::take(self.segments.get_mut(number));
-        // Each core counts its own snapshot epochs.
+        // Snapshot epochs are per shard, so the incoming version is meaningless here.
         (new.depth, new.version) = (old.depth, old.version);
         self.len = self.len - old.len() + new.len();
         self.segment_table_bytes = self.segment_table_bytes - old.table_bytes() + new.table_bytes();
@@ -143,7 +148,7 @@ impl Table {
         old
     }
 
-    /// Their shard has other slots from now on. Nothing is in those that go.
+    /// Adapts the tables to their shard's new set of slots. Slots that the shard gives up must be empty.
     pub fn change_slots(tables: &mut [Table], old: &SlotSet, new: &SlotSet) {
         let gone: Vec<_> = old.difference(new).ranges().map(|gone| *gone.start()..gone.end() + 1).collect();
         let span = new.span();
@@ -158,7 +163,7 @@ impl Table {
     fn set_range(&mut self, slots: &Range<u16>) {
         let (first, last) = positions(slots);
         let (from, to) = (self.directory.first().max(first), self.directory.last().min(last));
-        debug_assert!(self.cut.is_none(), "a snapshot has still to write the table");
+        debug_assert!(self.cut.is_none(), "a snapshot has yet to write the table");
         if from > to || self.len == 0 {
             debug_assert_eq!(self.len, 0, "keys of other shards");
             *self = Table::new(slots);
@@ -186,7 +191,7 @@ impl Table {
         self.walk_at = 0;
     }
 
-    /// Merges the segments of slots that have left a gap in the table's range.
+    /// Merges the segments of departed slots that form a gap in the table's range.
     fn merge_within(&mut self, slots: &Range<u16>) {
         let (first, last) = positions(slots);
         let mut at = self.enter(first);
@@ -196,7 +201,7 @@ impl Table {
         }
     }
 
-    /// Puts an empty segment beside a border between two segments, as large as that allows. Where it ends on the other side.
+    /// Adds the largest empty segment that the alignment of `border` allows, next to that border. Returns its far end.
     fn cover(&mut self, border: u64, end: impl Fn(u64, u64) -> u64) -> u64 {
         let depth = (u64::BITS - border.trailing_zeros()) as u8;
         let number = self.segments.insert(Segment::of_depth(depth));

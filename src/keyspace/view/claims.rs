@@ -5,14 +5,14 @@ use crate::keyspace::entry::Entry;
 use crate::keyspace::hash::KeyHash;
 use crate::keyspace::space::Keyspace;
 
-/// Where the key named last is.
+/// The keyspace that holds the most recently accessed key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Home {
-    /// In this core's keyspace.
+    /// This shard's own keyspace.
     Here,
-    /// Among the keys of other cores that are at hand.
+    /// The keyspace of keys borrowed from other shards.
     Borrowed,
-    /// Nowhere, as the command may not touch it; see [`crate::keyspace::claims`].
+    /// The scratch keyspace, because the command may not touch the key. See [`crate::keyspace::claims`].
     Strays,
 }
 
@@ -29,11 +29,11 @@ impl KeyView<'_> {
         }
     }
 
-    /// For keys that may not be this core's.
+    /// Selects the keyspace for a key that may belong to another shard.
     pub(super) fn find_home(&mut self, hash: KeyHash, key: &[u8]) {
         self.home = self.home_of(hash);
         if self.home == Home::Strays && !self.space.is_stray(self.db, hash) {
-            self.go_astray(hash, key, "uses a key that it has not named");
+            self.go_astray(hash, key, "uses a key that it has not declared");
         }
     }
 
@@ -44,7 +44,7 @@ impl KeyView<'_> {
         self.is_mixed = true;
     }
 
-    /// The keyspace that has a key which is not at home here.
+    /// Returns the borrowed or scratch keyspace, whichever holds the current key.
     pub(super) fn foreign_space(&mut self) -> &mut Keyspace {
         match &mut self.borrowed {
             Some(borrowed) if self.home == Home::Borrowed => borrowed,
@@ -52,7 +52,8 @@ impl KeyView<'_> {
         }
     }
 
-    /// Where the entry at a place may change: there, unless another core reads it. Then it is a copy that changes, and nobody gets to see it.
+    /// Returns the place at which the entry may be modified. If the entry is lent, that is a throwaway copy in the
+    /// scratch keyspace.
     #[inline]
     pub(super) fn place_to_change(&mut self, key: &[u8], place: EntryPlace) -> EntryPlace {
         if self.table().entry(place).is_lent() { self.change_astray(key, place) } else { place }
@@ -62,18 +63,18 @@ impl KeyView<'_> {
     fn change_astray(&mut self, key: &[u8], place: EntryPlace) -> EntryPlace {
         let hash = self.hash(key);
         let copy = self.table().entry_mut(place).duplicate();
-        self.go_astray(hash, key, "changes a key that is only to be read");
+        self.go_astray(hash, key, "modifies a read-only key");
         self.insert_entry(hash, copy)
     }
 
-    /// Puts an entry whose key is not there.
+    /// Inserts an entry whose key is absent.
     pub(super) fn insert_entry(&mut self, hash: KeyHash, entry: Entry) -> EntryPlace {
         let db = self.db;
         if self.home == Home::Borrowed
             && let Some(borrowed) = &self.borrowed
             && !borrowed.claims.may_change(db, hash)
         {
-            self.go_astray(hash, entry.key(), "creates a key that is only to be read");
+            self.go_astray(hash, entry.key(), "creates a key that it may only read");
         }
         self.space().insert(db, hash, entry)
     }

@@ -1,4 +1,4 @@
-//! Keys that hold collections.
+//! [`KeyView`] methods for keys that hold collections.
 
 use super::KeyView;
 use super::claims::Home;
@@ -10,7 +10,7 @@ use crate::types::Collection;
 use crate::types::value::{Held, HeldMut, NewCollection, ValueRef, WrongType};
 
 impl KeyView<'_> {
-    /// The collection at the key, for a reading command: counts a hit or miss, touches the access clock.
+    /// Returns the collection at `key` for a read command. Counts a hit or miss, and updates the access clock.
     #[inline]
     pub fn collection<T: Collection>(&mut self, key: &[u8]) -> Result<Option<Held<'_, T>>, WrongType> {
         let Some(place) = self.look_counted(key) else { return Ok(None) };
@@ -22,13 +22,14 @@ impl KeyView<'_> {
         }
     }
 
-    /// What [`Self::collection`] has found at a key, for a command that reads several at a time. Counts and touches nothing.
+    /// Borrows a collection that [`Self::collection`] has already found, for commands that read several at once.
+    /// Updates neither statistics nor the access clock.
     pub fn found<T: Collection>(&self, key: &[u8]) -> Option<Held<'_, T>> {
         let hash = self.space.hasher.hash(key);
         let space = match (self.home_of(hash), &self.borrowed) {
             (Home::Here, _) => &*self.space,
             (Home::Borrowed, Some(borrowed)) => borrowed,
-            // Whatever the command finds there, its answer is an error.
+            // After a stray access the command replies with an error, so the result does not matter.
             (Home::Borrowed | Home::Strays, _) => return None,
         };
         let table = &space.tables[self.db];
@@ -39,8 +40,9 @@ impl KeyView<'_> {
         }
     }
 
-    /// The collection at the key, for a command that may go on to change it: touches the access clock, counts nothing. Whoever changes a full one
-    /// says so with [`Self::changed`], and removes the key when nothing is left in it.
+    /// Returns the collection at `key` for a write command. Updates the access clock, but counts no hit or miss. A
+    /// caller that modifies a full collection must call [`Self::changed`], and must remove the key if the collection
+    /// becomes empty.
     #[inline]
     pub fn collection_to_change<T: Collection>(&mut self, key: &[u8]) -> Result<Option<HeldMut<'_, T>>, WrongType> {
         let Some(place) = self.look(key) else { return Ok(None) };
@@ -64,12 +66,12 @@ impl KeyView<'_> {
         }
     }
 
-    /// Takes fields out of the hash at the key whose time has passed, and the key with the last of them, where keys expire as well. To be called
-    /// before anything else is done with a hash: there may be more of them left than can go at once, but none of those `named`.
-    /// The same goes for the members of a set.
+    /// Removes expired hash fields or set members at `key`, if the expiry mode allows, and deletes the key if it
+    /// becomes empty. Call this before any other access to the value. The work is bounded, so expired fields may
+    /// remain, but none that are in `named`.
     #[inline]
     pub fn expire_fields<'n>(&mut self, key: &[u8], named: impl Iterator<Item = &'n [u8]>) {
-        // Asked of both tables that the key may be in, so that it need not be hashed.
+        // Check both tables that could hold the key, which avoids hashing it.
         let is_due = |space: &Keyspace| space.tables[self.db].field_expiries.any(self.now_ms);
         if is_due(self.space) || self.borrowed.as_deref().is_some_and(is_due) {
             self.expire_fields_of(key, named);
@@ -84,29 +86,30 @@ impl KeyView<'_> {
         self.space().expire_fields(db, place, hash, now_ms, FIELDS_ON_THE_WAY, named);
     }
 
-    /// The time by which fields of hashes are to be judged: those that expire earlier are not to be seen. Zero for what comes from a primary, as it says
-    /// itself which fields go.
+    /// Returns the time to compare field expiries with: fields that expire earlier are invisible. It is 0 for commands
+    /// from a primary, which deletes fields explicitly.
     pub fn fields_now_ms(&self) -> u64 {
         if self.space.expiry_mode == ExpiryMode::Ignored { 0 } else { self.now_ms }
     }
 
-    /// The earliest expiry of a field of a full hash, or of a member of a set, has changed. [`Self::set_packed`] sees to that itself.
+    /// Updates the index after the earliest expiry in a full hash or set has changed. [`Self::set_packed`] does this
+    /// itself.
     pub fn field_expiry_changed(&mut self, key: &[u8], before: Option<u64>, after: Option<u64>) {
         let hash = self.hash(key);
         self.table().field_expiries.note(hash, before, after);
     }
 
-    /// Puts the bytes of a packed collection, as a new key or in place of what was there, whose expiry it keeps.
+    /// Stores a packed collection. An existing value is replaced and its expiry kept.
     pub fn set_packed<T: Collection>(&mut self, key: &[u8], bytes: &[u8]) {
         self.set_collection(key, NewCollection::Packed(T::KIND, bytes));
     }
 
-    /// Puts a full collection, likewise.
+    /// Stores a full collection. An existing value is replaced and its expiry kept.
     pub fn set_full<T: Collection>(&mut self, key: &[u8], full: T) {
         self.set_collection(key, NewCollection::Object(Box::new(full.into_object())));
     }
 
-    /// Puts a collection, likewise.
+    /// Stores a packed or full collection. An existing value is replaced and its expiry kept.
     pub fn set_collection(&mut self, key: &[u8], value: NewCollection<'_>) {
         let hash = self.hash(key);
         match self.look(key) {

@@ -6,7 +6,7 @@ use crate::keyspace::eviction::Policy;
 use crate::types::value::{Expiry, Meta, NewCollection, NewStr, Taken, Value};
 
 impl KeyView<'_> {
-    /// Removes the key and hands over its value and expiry.
+    /// Removes the key and returns its value and expiry.
     pub fn take(&mut self, key: &[u8]) -> Option<Taken> {
         let place = self.look(key)?;
         let hash = self.hash(key);
@@ -16,7 +16,8 @@ impl KeyView<'_> {
         Some(Taken { value: entry.into_value(), raw, expire_at_ms })
     }
 
-    /// A copy of the key's value and expiry; large strings are shared. No touch, counts nothing.
+    /// Returns a copy of the key's value and expiry, sharing large strings. Updates neither statistics nor the access
+    /// clock.
     pub fn copy(&mut self, key: &[u8]) -> Option<Taken> {
         let place = self.look(key)?;
         let entry = self.table().entry_mut(place);
@@ -24,7 +25,7 @@ impl KeyView<'_> {
         Some(Taken { value: entry.shared_value(), raw, expire_at_ms })
     }
 
-    /// Puts a value, whatever was there before, as a new key.
+    /// Stores a value as a new key, discarding any existing one.
     pub fn put(&mut self, key: &[u8], taken: Taken) {
         self.discard(key);
         let expiry = taken.expire_at_ms.map_or(Expiry::None, Expiry::AtMs);
@@ -56,7 +57,7 @@ impl KeyView<'_> {
         self.modified(hash, key);
     }
 
-    /// What OBJECT and MEMORY USAGE tell; no touch, counts nothing.
+    /// Returns the metadata for OBJECT and MEMORY USAGE. Updates neither statistics nor the access clock.
     pub fn meta(&mut self, key: &[u8]) -> Option<Meta> {
         let place = self.look(key)?;
         let (policy, now_ms) = (self.policy, self.now_ms);
@@ -70,14 +71,14 @@ impl KeyView<'_> {
         })
     }
 
-    /// RESTORE's IDLETIME: sets the access clock that many milliseconds back (LRU policies only).
+    /// Sets the key's idle time, for RESTORE's IDLETIME. Does nothing under an LFU policy.
     pub fn set_idle_ms(&mut self, key: &[u8], idle_ms: u64) {
         if !self.counts_frequency() {
             self.set_clock(key, Policy::idle_clock(idle_ms, self.now_ms));
         }
     }
 
-    /// RESTORE's FREQ: sets the LFU counter (LFU policies only).
+    /// Sets the key's LFU counter, for RESTORE's FREQ. Does nothing unless the policy is LFU.
     pub fn set_frequency(&mut self, key: &[u8], frequency: u8) {
         if self.counts_frequency() {
             self.set_clock(key, Policy::frequency_clock(frequency, self.now_ms));
@@ -90,11 +91,11 @@ impl KeyView<'_> {
         }
     }
 
-    /// Whether `maxmemory-policy` is an LFU one (OBJECT FREQ) or not (OBJECT IDLETIME).
+    /// Returns whether `maxmemory-policy` is an LFU policy, which enables OBJECT FREQ instead of OBJECT IDLETIME.
     pub fn counts_frequency(&self) -> bool {
         self.policy.kind.counts_frequency()
     }
 }
 
-/// A pointer and a control byte.
+/// Table overhead per entry: a pointer and a fingerprint byte.
 const TABLE_SLOT_BYTES: usize = 9;
