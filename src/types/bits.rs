@@ -1,19 +1,19 @@
-//! Counting and finding bits in a range of bits of a string, eight bytes at a time.
+//! Counts and finds bits in a bit range of a string, eight bytes at a time.
 //!
-//! Bit 0 is the highest bit of the first byte, as in Redis.
+//! Bit 0 is the most significant bit of the first byte, as in Redis.
 
 use std::ops::Range;
 
-/// What is looked for.
+/// The bit value to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bit {
     Zero,
     One,
 }
 
-/// A range of bits cut at byte borders: whole bytes, and at either side a byte of which a mask selects the bits.
+/// A bit range split at byte boundaries: whole bytes in the middle, and a masked byte at each end.
 struct Cut<'a> {
-    /// Index of the byte, its content, the bits of it that belong to the range.
+    /// The first byte's index, its value, and the mask of its bits that are in the range.
     first: (usize, u8, u8),
     /// Index of the first whole byte.
     middle_at: usize,
@@ -21,7 +21,7 @@ struct Cut<'a> {
     last: Option<(usize, u8, u8)>,
 }
 
-/// `range` must lie within `bytes` and not be empty.
+/// Splits `range` at byte boundaries. It must be non-empty and lie within `bytes`.
 fn cut(bytes: &[u8], range: Range<u64>) -> Cut<'_> {
     debug_assert!(!range.is_empty() && range.end <= bytes.len() as u64 * 8);
     let (first, last) = ((range.start / 8) as usize, ((range.end - 1) / 8) as usize);
@@ -43,7 +43,7 @@ fn cut(bytes: &[u8], range: Range<u64>) -> Cut<'_> {
     }
 }
 
-/// How many bits of the range are set. The range must lie within `bytes`.
+/// Counts the set bits in `range`, which must lie within `bytes`.
 pub fn count_ones(bytes: &[u8], range: Range<u64>) -> u64 {
     if range.is_empty() {
         return 0;
@@ -54,9 +54,8 @@ pub fn count_ones(bytes: &[u8], range: Range<u64>) -> u64 {
     popcount(cut.middle) + u64::from(at_edges)
 }
 
-/// How many bits are set.
 fn popcount(bytes: &[u8]) -> u64 {
-    // Four counts that do not wait for each other.
+    // Four independent counters let the CPU overlap the additions.
     let (blocks, rest) = bytes.as_chunks::<32>();
     let mut counts = [0u64; 4];
     for block in blocks {
@@ -69,7 +68,8 @@ fn popcount(bytes: &[u8]) -> u64 {
     counts.iter().sum::<u64>() + rest
 }
 
-/// Where the first such bit of the range is, counted from the start of `bytes`. The range must lie within `bytes`.
+/// Returns the offset, from the start of `bytes`, of the first `wanted` bit in `range`. The range must lie within
+/// `bytes`.
 pub fn find(bytes: &[u8], wanted: Bit, range: Range<u64>) -> Option<u64> {
     if range.is_empty() {
         return None;

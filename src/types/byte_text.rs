@@ -1,7 +1,7 @@
-//! Arbitrary bytes as text, without loss, for names and values that are parsed as text but need not be UTF-8.
+//! Lossless encoding of arbitrary bytes as text, for names and values that are parsed as text but need not be UTF-8.
 //!
-//! UTF-8 stays as it is. Any other byte becomes U+FFFD and two hexadecimal digits, which reads well in a log.
-//! Text is decoded where it leaves the process: as a path, in a file, in a command or in a reply.
+//! Valid UTF-8 is unchanged. Any other byte becomes U+FFFD followed by two hexadecimal digits, which is readable in a
+//! log. The text is decoded where it leaves the process: as a path, in a file, in a command or in a reply.
 
 use std::ffi::OsString;
 use std::fmt::Write;
@@ -13,7 +13,7 @@ const ESCAPE: char = char::REPLACEMENT_CHARACTER;
 pub fn encode(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
-        // The escape character stands for itself when it is doubled.
+        // A literal escape character is doubled.
         text.push_str(&chunk.valid().replace(ESCAPE, "\u{fffd}\u{fffd}"));
         for byte in chunk.invalid() {
             // Writing to a `String` cannot fail.

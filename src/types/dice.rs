@@ -1,6 +1,6 @@
 //! A fast pseudo-random number generator; not for cryptography.
 
-/// A small generator for choices that need no secrecy: samples and LFU's coin.
+/// A small non-cryptographic generator, used for sampling and LFU counters.
 #[derive(Clone, Debug)]
 pub struct Dice {
     state: u64,
@@ -11,7 +11,7 @@ impl Dice {
         Self { state: seed }
     }
 
-    /// splitmix64.
+    /// Returns 64 random bits, using splitmix64.
     #[inline]
     pub fn roll(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -20,7 +20,7 @@ impl Dice {
         z ^ z >> 31
     }
 
-    /// Below the bound, which is not 0.
+    /// Returns a random number in `0..bound`. `bound` must not be 0.
     #[inline]
     pub fn below(&mut self, bound: usize) -> usize {
         ((u128::from(self.roll()) * bound as u128) >> 64) as usize

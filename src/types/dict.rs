@@ -1,22 +1,23 @@
-//! An unordered table of named elements: what sets, hashes and the name index of sorted sets are made of.
+//! The hash table of named elements that underlies sets, hashes and the name index of sorted sets.
 //!
-//! An extendible-hash table in three levels: a directory of nodes, each a directory of some 170 segments, each of up to 112 elements. The first
-//! bits of an element's hash, its *position*, say where it stands, so that walks are in the order of hashes.
+//! It uses extendible hashing with three levels: a root directory of nodes, each node a directory of about 170
+//! segments, and each segment up to 112 elements. The leading bits of an element's hash, its *position*, determine its
+//! location, so iteration is in hash order.
 //!
 //! Guarantees
-//! - no operation touches more than one segment's elements and a few directories' slots: a full segment splits, a full node splits, and the
-//!   root directory doubles, which for 10^9 elements copies 1 MiB
-//! - a clone costs a pointer for each node (some 15 000 elements); after that each side copies a node and a segment before
-//!   it first writes to them, and a copied segment shares its elements
-//! - a walk by cursor passes everything that is there from its start to its end, whatever comes and goes meanwhile
-//! - a shared table may be read by several cores
+//! - No operation touches more than one segment's elements and a few directories' slots. Full segments and nodes split,
+//!   and the root directory doubles, which copies 1 MiB at 10^9 elements.
+//! - A clone costs one pointer per node (about 15,000 elements). Afterwards each side copies a node and a segment on
+//!   first write, and a copied segment shares its elements.
+//! - A cursor scan visits every element that exists throughout the scan, despite concurrent insertions and removals.
+//! - Several threads may read a shared table.
 //!
 //! Invariants
-//! - each name is here once, in the segment that covers its hash
-//! - a segment deeper than [`MOST_DEPTH`] does not exist; one of that depth holds any number of elements
-//! - `doomed` holds what `drop_some` has still to free, and nothing else refers to it
+//! - Each name appears once, in the segment that covers its hash.
+//! - No segment is deeper than [`MAX_DEPTH`]. A segment of that depth can hold any number of elements.
+//! - `pending_free` holds the nodes that `drop_some` has yet to free, and nothing else refers to them.
 //!
-//! Knows nothing of what an element carries beside its name.
+//! Knows nothing about an element except its name.
 
 mod directory;
 mod segment;
@@ -34,51 +35,51 @@ use segment::{FINER_BITS, Segment};
 use crate::base::prefetch;
 use crate::types::extendible::MAX_MERGED_LEN;
 
-/// Most bits of a node's directory: 2 KiB of slots.
+/// Maximum bits of a node's directory: 2 KiB of slots.
 const NODE_BITS: u8 = 8;
-/// Most bits of the root directory, met beyond 10^10 elements.
+/// Maximum bits of the root directory, reached above 10^10 elements.
 const ROOT_BITS: u8 = 20;
-/// Most bits of a hash that the directory tells apart.
+/// Maximum number of hash bits that the directories resolve.
 pub const MOST_DEPTH: u8 = ROOT_BITS + NODE_BITS;
-/// Two nodes that together have no more segments than this become one.
+/// Two sibling nodes merge if they have at most this many segments in total.
 const MERGED_SEGMENTS: usize = 1 << (NODE_BITS - 1);
-/// Elements that a segment's array has room left for, in the mean: half a step of its growth.
+/// Average spare capacity of a segment in elements: half a growth step.
 const MEAN_SPARE_ELEMENTS: usize = 8;
-/// Slots of a node for each segment, in the mean.
+/// Average number of node slots per segment.
 const MEAN_SLOTS: usize = 2;
-/// What an `Arc` puts before its content.
+/// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
 
-/// An owned pointer to one allocation with a name in it. A clone is another owner of the same allocation, or of a copy.
+/// An owning pointer to one allocation that contains a name. A clone either shares the allocation or copies it.
 ///
 /// The name of an element never changes.
 pub trait Element: Clone + Send + Sync {
     fn name(&self) -> &[u8];
 
-    /// 16 bits that the pointer carries for the table that the element is in; a clone starts with the same.
+    /// Returns the 16 bits that the pointer stores for the containing table. A clone inherits them.
     fn tag(&self) -> u16;
     fn set_tag(&mut self, tag: u16);
 
-    /// Bytes of the allocation, as the allocator rounds them.
+    /// Returns the size of the allocation, rounded as the allocator rounds it.
     fn heap_bytes(&self) -> usize;
 
-    /// Asks the CPU for the allocation's first line.
+    /// Prefetches the allocation's first cache line.
     fn prefetch(&self) {}
 
-    /// Must be [`hash`] of the name outside of tests.
+    /// Returns [`hash`] of the name. Only tests may override this.
     fn hash(&self) -> u64 {
         hash(self.name())
     }
 }
 
-/// The seeded hash of this process. Unguessable seeds keep clients from choosing names that collide.
+/// Hashes a name with the process's random seed. An unguessable seed keeps clients from choosing names that collide.
 #[inline]
 pub fn hash(name: &[u8]) -> u64 {
     static SECRETS: OnceLock<RapidSecrets> = OnceLock::new();
     rapidhash_v3_micro_inline::<true, false>(name, SECRETS.get_or_init(RapidSecrets::random))
 }
 
-/// Some 170 neighbouring segments.
+/// A directory of about 170 adjacent segments.
 #[derive(Clone, Debug)]
 struct Node<E: Element> {
     segments: Directory<Segment<E>>,
@@ -91,13 +92,13 @@ impl<E: Element> LocalDepth for Node<E> {
     }
 }
 
-/// The table. Wherever a `hash` is asked for it is [`hash`] of the name.
+/// The hash table. Every `hash` argument must be [`hash`] of the name.
 #[derive(Clone, Debug)]
 pub struct Dict<E: Element> {
     nodes: Directory<Node<E>>,
     len: usize,
     segments: usize,
-    /// Sum over the elements.
+    /// Total allocation size of the elements.
     element_bytes: usize,
     doomed: Vec<Option<Arc<Node<E>>>>,
 }
@@ -145,7 +146,7 @@ impl<E: Element> Dict<E> {
         self.segment(hash).find(hash, name).is_some()
     }
 
-    /// Asks the CPU for what a look-up reads first.
+    /// Prefetches the memory that a lookup of `hash` reads first.
     #[inline]
     pub fn prefetch(&self, hash: u64) {
         let segment: *const Segment<E> = self.segment(hash);
@@ -153,7 +154,7 @@ impl<E: Element> Dict<E> {
         prefetch::line(segment.cast::<u8>().wrapping_add(64));
     }
 
-    /// Changes an element in place, but for its name. `None` if there is none of that name.
+    /// Modifies an element in place. `change` must not alter its name. Returns `None` if the name is absent.
     #[inline]
     pub fn update<R>(&mut self, hash: u64, name: &[u8], change: impl FnOnce(&mut E) -> R) -> Option<R> {
         let index = self.segment(hash).find(hash, name)?;
@@ -165,7 +166,7 @@ impl<E: Element> Dict<E> {
         Some(result)
     }
 
-    /// Puts an element whose name is not there; the way to load many.
+    /// Inserts an element whose name is absent. Use this for bulk loading.
     #[inline]
     pub fn insert(&mut self, hash: u64, element: E) {
         debug_assert!(!self.contains(hash, element.name()));
@@ -181,7 +182,7 @@ impl<E: Element> Dict<E> {
         }
     }
 
-    /// Puts the element that `make` makes unless its name is there. Whether it was put.
+    /// Inserts the result of `make` if `name` is absent. Returns whether it was inserted.
     #[inline]
     pub fn insert_with(&mut self, hash: u64, name: &[u8], make: impl FnOnce() -> E) -> bool {
         let absent = !self.contains(hash, name);
@@ -191,7 +192,7 @@ impl<E: Element> Dict<E> {
         absent
     }
 
-    /// Puts an element in place of the one of its name, which is returned, or as a new one.
+    /// Inserts an element, and returns the element with the same name that it replaces, if any.
     pub fn replace(&mut self, hash: u64, element: E) -> Option<E> {
         let Some(index) = self.segment(hash).find(hash, element.name()) else {
             self.insert(hash, element);
@@ -209,17 +210,17 @@ impl<E: Element> Dict<E> {
         Some(self.remove_at(hash, index))
     }
 
-    /// Takes an element out of which only the hash is known, and something to tell it from the few others that `is_meant` may be asked about.
+    /// Removes an element by hash when its name is unknown. `is_meant` selects it among the few candidates.
     pub fn take_where(&mut self, hash: u64, is_meant: impl Fn(&E) -> bool) -> Option<E> {
         let index = self.segment(hash).find_where(hash, is_meant)?;
         Some(self.remove_at(hash, index))
     }
 
-    /// Takes an element of the segment at the position out.
+    /// Removes the element at `index` from the segment at `position`.
     fn remove_at(&mut self, position: u64, index: usize) -> E {
         let segment = self.segment_mut(position);
         let element = segment.swap_remove(index);
-        // The larger of two siblings that fit one segment is not looked at: the smaller one will be.
+        // Only the smaller of two mergeable siblings triggers the merge check.
         let may_merge = segment.len() <= MAX_MERGED_LEN / 2;
         self.len -= 1;
         self.element_bytes -= element.heap_bytes();
@@ -229,7 +230,8 @@ impl<E: Element> Dict<E> {
         element
     }
 
-    /// Splits the segment at the position, which is not of the most depth, and its node first if that has no bit left.
+    /// Splits the segment at `position`, which must be below the maximum depth. Splits its node first if that has no
+    /// bit left.
     #[cold]
     fn split(&mut self, position: u64) {
         let node = self.nodes.get_mut(position);
@@ -245,7 +247,7 @@ impl<E: Element> Dict<E> {
         self.segments += 1;
     }
 
-    /// Whether the segment at the position was merged with its sibling.
+    /// Merges the segment at `position` with its sibling if they fit. Returns whether it did.
     fn merge_segment(&mut self, position: u64) -> bool {
         let segments = &self.nodes.get(position).segments;
         let segment = segments.get(position);
@@ -259,7 +261,7 @@ impl<E: Element> Dict<E> {
         true
     }
 
-    /// Whether the node at the position was merged with its sibling.
+    /// Merges the node at `position` with its sibling if they fit. Returns whether it did.
     fn merge_node(&mut self, position: u64) -> bool {
         let node = self.nodes.get(position);
         let depth = node.depth();
@@ -274,7 +276,7 @@ impl<E: Element> Dict<E> {
         true
     }
 
-    /// Bytes of everything; of the table itself an estimate. What clones share counts in each.
+    /// Returns the total heap size, with an estimate for the table structure. Shared memory counts in each clone.
     pub fn heap_bytes(&self) -> usize {
         let spare = MEAN_SPARE_ELEMENTS * size_of::<E>() + MEAN_SLOTS * size_of::<usize>();
         let segment = ARC_BYTES + size_of::<Segment<E>>() + spare;
@@ -282,12 +284,13 @@ impl<E: Element> Dict<E> {
         self.element_bytes + self.len * size_of::<E>() + self.segments * segment + nodes
     }
 
-    /// Makes the table empty, and frees about `budget` elements of those that were ever in it. Whether more are left to free.
+    /// Empties the table and frees about `budget` of its former elements. Returns whether more remain to be freed.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         if self.len > 0 {
             let old = std::mem::take(self);
             self.doomed = old.doomed;
-            // One that is filled again before all is freed: rare, and no more than a few pointers an element then.
+            // The table may have been refilled before everything was freed. That is rare, and costs only a few pointers
+            // per element.
             self.doomed.extend(old.nodes.into_slots());
         }
         let left = drop_from_end(&mut self.doomed, budget, |node, budget| {

@@ -1,27 +1,30 @@
-//! What the two extendible hash tables share, the keyspace's and [`Dict`](super::dict::Dict): directory indexing, segment sizes, the policy for growing and
-//! shrinking a segment, and the search by fingerprints (one hash byte per element, compared 16 at a time).
+//! Code shared by the two extendible hash tables, the keyspace's and [`Dict`](super::dict::Dict): directory indexing,
+//! segment sizes, the policy for growing and shrinking a segment, and fingerprint search (one hash byte per element,
+//! compared 16 at a time).
 //!
-//! Their directories and segments are separate types because ownership differs. A `Dict` is cloned copy-on-write, so each segment is behind an `Arc` that
-//! exactly one directory slot holds. The keyspace is never cloned and refers to segments by 4-byte arena indexes. With the `Dict`'s directory it would need
-//! slots of twice the size and atomic operations on every write; with the keyspace's, cloning a `Dict` would copy every segment.
+//! Their directories and segments are separate types because ownership differs. A `Dict` is cloned copy-on-write, so
+//! each segment is in an `Arc` that exactly one directory slot holds. The keyspace is never cloned and refers to
+//! segments by 4-byte arena indexes. With the `Dict`'s directory it would need slots of twice the size and atomic
+//! operations on every write. With the keyspace's directory, cloning a `Dict` would copy every segment.
 
-/// Fingerprints that are compared at a time.
+/// Number of fingerprints compared at a time.
 pub const STEP: usize = 16;
-/// A segment of this length splits before it grows: seven comparisons.
+/// Length at which a segment splits instead of growing, so that a lookup takes at most seven comparisons.
 pub const MAX_SEGMENT_LEN: usize = 7 * STEP;
-/// Two sibling segments merge if together they hold at most this; half the maximum, so that the result is far from its next split.
+/// Two sibling segments merge if their combined length is at most this. Half the maximum leaves the result far from its
+/// next split.
 pub const MAX_MERGED_LEN: usize = MAX_SEGMENT_LEN / 2;
 /// The smallest capacity of a segment that is not empty.
 const MIN_CAPACITY: usize = 4;
 
-/// The slot of a position in a directory that indexes `bits` bits, after the first `used` ones.
+/// Returns the slot for `position` in a directory that indexes the `bits` bits after the first `used`.
 #[inline]
 pub fn directory_index(position: u64, used: u8, bits: u8) -> usize {
     // Two shifts, since `bits` can be 0 and a shift by 64 is not defined.
     ((position << used) >> 1 >> (63 - bits)) as usize
 }
 
-/// The capacity of a segment for `len` elements. The allocator has exact size classes for multiples of [`STEP`].
+/// Returns the segment capacity for `len` elements. The allocator has exact size classes for multiples of [`STEP`].
 #[inline]
 pub fn capacity_for(len: usize) -> usize {
     match len {
@@ -29,12 +32,13 @@ pub fn capacity_for(len: usize) -> usize {
         _ if len <= MIN_CAPACITY => MIN_CAPACITY,
         _ if len <= 2 * MIN_CAPACITY => 2 * MIN_CAPACITY,
         _ if len <= MAX_SEGMENT_LEN => len.next_multiple_of(STEP),
-        // Only where no bit is left to split by.
+        // Reached only by segments that have no bit left to split on.
         _ => len.next_power_of_two(),
     }
 }
 
-/// Whether a segment should release memory: when a step and a half is free, so that it does not have to grow again soon.
+/// Returns whether a segment should release memory. It waits until one and a half steps are free, so that it need not
+/// grow again soon.
 #[inline]
 pub fn should_shrink(len: usize, capacity: usize) -> bool {
     len == 0
@@ -42,7 +46,7 @@ pub fn should_shrink(len: usize, capacity: usize) -> bool {
         || (len <= MIN_CAPACITY && capacity > 2 * MIN_CAPACITY)
 }
 
-/// A bit for each of the fingerprints that is the wanted one.
+/// Returns a bitmask of the fingerprints that equal `wanted`.
 #[cfg(target_arch = "x86_64")]
 #[inline]
 pub fn matches(fingerprints: &[u8; STEP], wanted: u8) -> u32 {

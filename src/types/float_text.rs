@@ -1,10 +1,11 @@
-//! Text to binary floating point of any width, as C's `strtod` and `strtold` read it.
+//! Parses text into binary floating point of any width, as C's `strtod` and `strtold` do.
 //!
-//! Invariant: a number is rounded once, to the nearest the format has, ties to even.
+//! Invariants
+//! - A number is rounded once, to the nearest representable value, ties to even.
 
 use num_bigint::BigUint;
 
-/// A floating point number as it is written, its grammar checked.
+/// A syntactically valid floating-point literal, not yet rounded.
 pub enum FloatText<'a> {
     Infinity { negative: bool },
     Decimal(Decimal<'a>),
@@ -19,7 +20,7 @@ pub struct Decimal<'a> {
     exponent: i64,
 }
 
-/// `mantissa * 2^exponent`, and a little more if `sticky`.
+/// `mantissa * 2^exponent`. `sticky` is set if non-zero low digits were dropped.
 pub struct Hex {
     pub negative: bool,
     mantissa: u128,
@@ -27,7 +28,7 @@ pub struct Hex {
     sticky: bool,
 }
 
-/// A binary format: values are `mantissa * 2^exponent`. The exponents are those of the mantissa's last bit.
+/// A binary floating-point format with values `mantissa * 2^exponent`. Exponents refer to the mantissa's lowest bit.
 #[derive(Clone, Copy)]
 pub struct Format {
     pub mantissa_bits: u32,
@@ -47,7 +48,7 @@ pub enum Rounded {
     Infinite,
 }
 
-/// Reads the whole of `text`; `None` for anything but a number, NaN included.
+/// Parses all of `text`. Returns `None` for invalid input and for NaN.
 pub fn scan(text: &[u8]) -> Option<FloatText<'_>> {
     let (negative, unsigned) = match text.split_first() {
         Some((b'-', rest)) => (true, rest),
@@ -77,20 +78,20 @@ fn scan_hex(negative: bool, text: &[u8]) -> Option<Hex> {
     Some(hex)
 }
 
-/// The digits before and behind the point, at least one in all, and what follows them.
+/// Splits `text` into the digits before the point, the digits after it, and the rest. Requires at least one digit.
 fn split_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8], &[u8])> {
     let count = |text: &[u8]| text.iter().take_while(|byte| is_digit(byte)).count();
     let (whole, rest) = text.split_at(count(text));
     let (fraction, rest) = match rest.split_first() {
-        Some((b'.', behind)) => behind.split_at(count(behind)),
+        Some((b'.', after_point)) => after_point.split_at(count(after_point)),
         _ => rest.split_at(0),
     };
     (!whole.is_empty() || !fraction.is_empty()).then_some((whole, fraction, rest))
 }
 
-/// `<marker>[sign]<digits>` or nothing; an absurdly large exponent stays absurdly large.
+/// Parses `<marker>[sign]<digits>`, or empty input as 0. A huge exponent saturates.
 fn scan_exponent(text: &[u8], marker: u8) -> Option<i64> {
-    /// Far beyond what any text's digits could make up for, far from where sums overflow.
+    /// Too large for any number of digits to offset, and small enough that sums cannot overflow.
     const ABSURD: i64 = 1 << 60;
     let Some((&first, rest)) = text.split_first() else { return Some(0) };
     if first.to_ascii_lowercase() != marker {
@@ -126,8 +127,9 @@ impl Decimal<'_> {
         if digits.is_empty() {
             return Rounded::Zero;
         }
-        // The value is in [10^(magnitude-1), 10^magnitude); as 2^3 < 10, a third of a binary exponent bounds a decimal one.
-        // What lies outside needs no arithmetic, which an exponent of a billion would make endless.
+        // The value is in [10^(magnitude-1), 10^magnitude). Since 2^3 < 10, a third of a binary exponent bounds the
+        // decimal one. Values outside these bounds skip the arithmetic, which would take too long for an exponent of a
+        // billion.
         let magnitude = digits.len() as i64 + exponent;
         if magnitude - 1 > i64::from(format.max_exponent + format.mantissa_bits as i32) / 3 {
             return Rounded::Infinite;
@@ -146,9 +148,9 @@ impl Decimal<'_> {
     }
 }
 
-/// `numerator / denominator`, neither of them zero.
+/// Rounds `numerator / denominator`. Neither may be zero.
 fn round_quotient(mut numerator: BigUint, mut denominator: BigUint, format: Format) -> Rounded {
-    /// More than any format's mantissa and a guard bit, and with the one bit it may turn out longer still a `u128`.
+    /// Wider than any format's mantissa plus a guard bit, and fits in a `u128` even if the quotient is one bit longer.
     const QUOTIENT_BITS: i64 = 100;
     let shift = QUOTIENT_BITS + denominator.bits() as i64 - numerator.bits() as i64;
     if shift >= 0 {
@@ -158,7 +160,7 @@ fn round_quotient(mut numerator: BigUint, mut denominator: BigUint, format: Form
     }
     let quotient = &numerator / &denominator;
     let sticky = &quotient * &denominator != numerator;
-    // A quotient of numbers that differ by a hundred bits has at most 101.
+    // The operands differ in length by 100 bits, so the quotient has at most 101.
     let quotient = u128::try_from(&quotient).unwrap_or(u128::MAX);
     round(quotient, -shift, sticky, format)
 }
@@ -172,7 +174,7 @@ impl Hex {
         round(self.mantissa, self.exponent, self.sticky, format)
     }
 
-    /// Appends a digit; `place` is what the exponent changes by when the digit is kept.
+    /// Appends a digit. `place` is added to the exponent if the digit fits in the mantissa.
     fn push(&mut self, digit: u8, place: i64) {
         let value = char::from(digit).to_digit(16).unwrap_or(0);
         if self.mantissa >> 120 == 0 {
@@ -185,8 +187,8 @@ impl Hex {
     }
 }
 
-/// `value * 2^exponent` in `format`; `sticky` says that the number is larger than that, by less than `2^exponent`, and may
-/// only be set when `value` has more bits than the mantissa.
+/// Rounds `value * 2^exponent` to `format`. `sticky` means that the exact number is larger, by less than `2^exponent`.
+/// It may be set only if `value` has more bits than the mantissa.
 pub fn round(value: u128, exponent: i64, sticky: bool, format: Format) -> Rounded {
     if value == 0 {
         return Rounded::Zero;
@@ -217,7 +219,7 @@ pub fn round(value: u128, exponent: i64, sticky: bool, format: Format) -> Rounde
     Rounded::Finite { mantissa: mantissa as u64, exponent: exponent as i32 }
 }
 
-/// `value / 2^count` to the nearest, ties to even; `count` is 1 to 128.
+/// Returns `value / 2^count`, rounded to nearest with ties to even. `count` is 1 to 128.
 fn drop_low_bits(value: u128, count: u32, sticky: bool) -> u128 {
     let kept = value.checked_shr(count).unwrap_or(0);
     let half = 1u128 << (count - 1);

@@ -1,13 +1,13 @@
-//! Places on the earth as scores of sorted sets: geohashes, distances, and where to look for what is near.
+//! Geospatial maths for the GEO commands: geohashes as sorted-set scores, distances, and search areas.
 //!
-//! A place is a *hash*: longitude and latitude as fractions of their ranges, 26 bits each, their bits interleaved, longitude first.
-//! Places whose hashes begin alike are in one cell, so a cell is a range of scores.
+//! A point's *hash* is its longitude and latitude as 26-bit fractions of their ranges, with the bits interleaved,
+//! longitude first. Points whose hashes share a prefix are in the same cell, so a cell is a range of scores.
 //!
-//! Guarantee: hashes, positions, distances and the order in which a search meets its cells are those of Redis 7.0, to the last bit
-//! where the platform's `sin`, `cos` and `asin` are the same. The order of floating-point operations here is therefore part of the
-//! behaviour.
+//! Invariants
+//! - Hashes, positions, distances and the order in which a search visits cells match Redis 7.0 bit for bit, given the
+//!   same `sin`, `cos` and `asin`. The order of floating-point operations is therefore part of the behaviour.
 //!
-//! Knows nothing of keys, commands or how sorted sets are kept.
+//! Knows nothing about keys, commands or how sorted sets are stored.
 
 mod area;
 #[cfg(test)]
@@ -19,13 +19,13 @@ pub use area::{Cells, Figure, Unit};
 
 pub const MIN_LONGITUDE: f64 = -180.0;
 pub const MAX_LONGITUDE: f64 = 180.0;
-/// The limits of web Mercator (EPSG:3857), which make the earth a square.
+/// The latitude limits of Web Mercator (EPSG:3857), at which the map is square.
 pub const MIN_LATITUDE: f64 = -85.05112878;
 pub const MAX_LATITUDE: f64 = 85.05112878;
-/// Bits of each coordinate in a score.
+/// Bits per coordinate in a score.
 const MOST_STEPS: u32 = 26;
 const EARTH_RADIUS_M: f64 = 6_372_797.560856;
-/// Characters of a geohash as GEOHASH prints it.
+/// Length of a geohash string as GEOHASH prints it.
 pub const TEXT_LEN: usize = 11;
 const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 const BITS_PER_DIGIT: usize = 5;
@@ -37,15 +37,15 @@ pub struct Point {
     pub latitude: f64,
 }
 
-/// The first bits of a hash: all places whose hashes begin with them.
+/// A hash prefix, which stands for all points whose hashes start with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cell {
     bits: u64,
-    /// Bits of each coordinate.
+    /// Bits per coordinate.
     steps: u32,
 }
 
-/// The borders of a cell in degrees.
+/// The bounds of a cell in degrees.
 #[derive(Clone, Copy, Debug)]
 struct Borders {
     longitude: (f64, f64),
@@ -53,19 +53,19 @@ struct Borders {
 }
 
 impl Point {
-    /// `None` outside of what has a hash.
+    /// Creates a point, or returns `None` if the coordinates are outside the indexable range.
     pub fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let valid =
             (MIN_LONGITUDE..=MAX_LONGITUDE).contains(&longitude) && (MIN_LATITUDE..=MAX_LATITUDE).contains(&latitude);
         valid.then_some(Self { longitude, latitude })
     }
 
-    /// The score of the place in a sorted set.
+    /// Returns the point's score in a sorted set.
     pub fn score(self) -> f64 {
         Cell::of(self, MOST_STEPS, (MIN_LATITUDE, MAX_LATITUDE)).bits as f64
     }
 
-    /// The middle of the smallest cell, as GEOPOS prints it.
+    /// Returns the centre of the cell that `score` identifies, as GEOPOS prints it.
     pub fn of_score(score: f64) -> Self {
         let borders = Cell { bits: bits_of(score), steps: MOST_STEPS }.borders();
         let middle = |(low, high): (f64, f64)| (low + high) / 2.0;
@@ -75,7 +75,7 @@ impl Point {
         }
     }
 
-    /// Great-circle distance in metres, by the haversine formula.
+    /// Returns the great-circle distance in metres, by the haversine formula.
     pub fn distance_m(self, to: Self) -> f64 {
         let v = ((to.longitude.to_radians_as_c() - self.longitude.to_radians_as_c()) / 2.0).sin();
         if v == 0.0 {
@@ -87,13 +87,13 @@ impl Point {
         2.0 * EARTH_RADIUS_M * a.sqrt().asin()
     }
 
-    /// Distance in metres if both had the same longitude.
+    /// Returns the north-south distance in metres.
     fn latitude_distance_m(self, to: Self) -> f64 {
         EARTH_RADIUS_M * (to.latitude.to_radians_as_c() - self.latitude.to_radians_as_c()).abs()
     }
 
-    /// The standard geohash, as GEOHASH prints it. It takes latitudes from pole to pole, so it is not made of the score's bits; as
-    /// those are 52 the last digit, which wants three more, is always 0.
+    /// Returns the standard geohash, as GEOHASH prints it. It covers latitudes from pole to pole, so its bits differ
+    /// from the score's. There are only 52 bits and the last digit would need three more, so that digit is always 0.
     pub fn text(self) -> [u8; TEXT_LEN] {
         let hash = Cell::of(self, MOST_STEPS, (-90.0, 90.0)).bits;
         let mut text = [DIGITS[0]; TEXT_LEN];
@@ -105,14 +105,15 @@ impl Point {
     }
 }
 
-/// A score as a hash. One that is none, as ZADD may have given it, becomes what C compilers make of it on x86.
+/// Converts a score to a hash. An invalid score, which ZADD can set, is converted as C compilers do on x86.
 fn bits_of(score: f64) -> u64 {
     const TOP_BIT: u64 = 1 << 63;
     let signed = |value: f64| if value >= i64::MAX as f64 { i64::MIN } else { value as i64 } as u64;
     if score < TOP_BIT as f64 { signed(score) } else { signed(score - TOP_BIT as f64) ^ TOP_BIT }
 }
 
-/// Degrees and radians by one factor, rounded once, as in Redis; what `f64::to_radians` rounds is not promised.
+/// Converts between degrees and radians with one constant factor, as Redis does. `f64::to_radians` does not guarantee
+/// its rounding.
 trait Radians {
     const PER_DEGREE: f64 = std::f64::consts::PI / 180.0;
     fn to_radians_as_c(self) -> f64;
@@ -134,7 +135,7 @@ impl Radians for f64 {
 impl Cell {
     fn of(point: Point, steps: u32, latitudes: (f64, f64)) -> Self {
         let cells = (1u64 << steps) as f64;
-        // At the upper limits this is one more than `steps` bits hold, as in Redis.
+        // At the upper limit the result overflows `steps` bits by one, as in Redis.
         let fraction = |value: f64, low: f64, high: f64| ((value - low) / (high - low) * cells) as u32;
         let latitude = fraction(point.latitude, latitudes.0, latitudes.1);
         let longitude = fraction(point.longitude, MIN_LONGITUDE, MAX_LONGITUDE);
@@ -153,25 +154,26 @@ impl Cell {
         }
     }
 
-    /// The cell so many cells to the east and to the north, around the earth. Crossing a pole comes out at the other, as in Redis.
+    /// Returns the cell at the given offset to the east and north, wrapping around. As in Redis, crossing one pole
+    /// wraps to the other.
     fn neighbour(self, east: i32, north: i32) -> Self {
         let within = u32::MAX >> (u32::BITS - self.steps);
         let moved = |bits: u64, by: i32| match by {
-            // The bit too many of the upper limits stays.
+            // Keep the overflow bit of coordinates at the upper limit.
             0 => spread(gather(bits)),
             by => spread(gather(bits).wrapping_add_signed(by) & within),
         };
         Self { bits: moved(self.bits >> 1, east) << 1 | moved(self.bits, north), ..self }
     }
 
-    /// The scores of all places in it.
+    /// Returns the range of scores in this cell.
     fn scores(self) -> Range<f64> {
         let below = 2 * (MOST_STEPS - self.steps);
         (self.bits << below) as f64..((self.bits + 1) << below) as f64
     }
 }
 
-/// The bits of a number with a zero before each.
+/// Spreads the bits to the even positions of the result.
 fn spread(bits: u32) -> u64 {
     let mut wide = u64::from(bits);
     for (shift, mask) in [
@@ -186,7 +188,7 @@ fn spread(bits: u32) -> u64 {
     wide
 }
 
-/// Every other bit, from the lowest.
+/// Collects the bits at even positions. Reverses `spread`.
 fn gather(wide: u64) -> u32 {
     let mut bits = wide & 0x5555_5555_5555_5555;
     for (shift, mask) in [

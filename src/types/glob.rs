@@ -1,25 +1,25 @@
-//! Glob patterns as KEYS, SCAN MATCH, PSUBSCRIBE and CONFIG GET know them: `*`, `?`, `[a-z]`, `[^x]`, and `\` to escape.
+//! Glob matching for KEYS, SCAN MATCH, PSUBSCRIBE and CONFIG GET: `*`, `?`, `[a-z]`, `[^x]`, and `\` to escape.
 //!
-//! Bound: a match looks at no more than pattern length times text length bytes, as only the last `*` seen is ever retried.
-//! (Earlier ones need not be: what they would leave for the later part of the pattern is a part of what it has already failed on.)
+//! A match takes O(pattern length * text length) steps, because it backtracks only to the last `*`. Backtracking to an
+//! earlier `*` could only retry the rest of the pattern on text where it has already failed.
 //!
-//! Redis's corner cases are kept: an unclosed `[` ends with the pattern, `[a-]` is a range up to `]`, and an empty text matches
-//! only the empty pattern, not `*`.
+//! Redis's corner cases are kept: an unclosed `[` ends with the pattern, `[a-]` is a range up to `]`, and an empty text
+//! matches only the empty pattern, not `*`.
 
-/// Whether the case of ASCII letters counts.
+/// Whether matching is sensitive to ASCII case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
     Sensitive,
     Insensitive,
 }
 
-/// Whether all of `text` matches `pattern`.
+/// Returns whether all of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
     let (mut at, mut seen) = (0, 0);
-    // Behind the last `*`, and how much of the text has been left to it and what came before.
+    // The backtracking point: the pattern offset after the last `*`, and the text offset up to which it has matched.
     let mut star = None;
     while seen < text.len() {
         if pattern.get(at) == Some(&b'*') {
@@ -32,15 +32,15 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
             seen += 1;
             continue;
         }
-        let Some((behind, left)) = star else { return false };
-        at = behind;
+        let Some((after_star, left)) = star else { return false };
+        at = after_star;
         seen = left + 1;
-        star = Some((behind, seen));
+        star = Some((after_star, seen));
     }
     pattern[at..].iter().all(|&byte| byte == b'*')
 }
 
-/// Whether the pattern's first element, which is no `*`, matches `byte`; if so, the element's length.
+/// Matches `byte` against the pattern's first element, which must not be `*`. Returns the element's length on a match.
 fn match_one(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
     let (literal, len) = match pattern {
         [] => return None,
@@ -55,7 +55,8 @@ fn match_one(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
     same(literal, byte, case).then_some(len)
 }
 
-/// Matches the class whose inside `class` begins with; also returns how long the class is, its `]` included.
+/// Matches `byte` against a character class. `class` starts after the `[`. Also returns the class's length, including
+/// the `]`.
 fn match_class(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
     let mut at = usize::from(negated);
@@ -63,7 +64,7 @@ fn match_class(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     loop {
         match &class[at..] {
             [] => break,
-            // Redis compares an escaped byte with its case even where case is ignored.
+            // Redis compares an escaped byte case-sensitively even in case-insensitive mode.
             [b'\\', escaped, ..] => {
                 found |= *escaped == byte;
                 at += 2;
@@ -92,7 +93,8 @@ fn same(a: u8, b: u8, case: Case) -> bool {
     }
 }
 
-/// A range may be given from either end. As C's `char` is signed on the machines that matter, bytes from 0x80 on come before ASCII.
+/// Returns whether `byte` is in a range whose ends may be in either order. Bytes from 0x80 sort before ASCII, as with
+/// C's signed `char`.
 fn in_range(first: u8, last: u8, byte: u8, case: Case) -> bool {
     let (low, high) = if first as i8 > last as i8 { (last, first) } else { (first, last) };
     match case {
@@ -191,7 +193,7 @@ mod tests {
         assert!(!sensitive(&pattern, &text));
     }
 
-    /// The definition, without any thought for time.
+    /// A naive reference implementation.
     fn reference(pattern: &[u8], text: &[u8], case: Case) -> bool {
         match (pattern, text) {
             ([], []) => true,

@@ -1,15 +1,16 @@
 //! The hash type: fields with values, each of which may expire.
 //!
-//! Small hashes are runs of bytes, see [`compact`]; a [`Hash`] takes any number of fields. Which one a value is in follows Redis:
-//! compact until a command (`commands/hash/draft.rs`) finds that [`Limits`] are passed, and never again.
+//! A small hash is a packed byte string (see [`compact`]), and a [`Hash`] holds any number of fields. As in Redis, a
+//! hash stays compact until a command (`commands/hash/draft.rs`) exceeds the [`Limits`], and never converts back.
 //!
-//! Expiry of fields, as in Redis 7.4
-//! - a field is there until it is taken out; from the millisecond after its expiry on, reads pass over it
-//! - counts, and writes, see what is there: the length has expired fields in it, and setting one is not creating it. Who wants it otherwise
-//!   lets `expire` take them out first
-//! - a plain HSET takes a field's expiry away, HINCRBY and the like leave it: [`Ttl`]
+//! Field expiry follows Redis 7.4:
+//! - A field is stored until it is removed. Reads skip it from the millisecond after its expiry.
+//! - Counts and writes see expired fields: the length includes them, and setting one does not count as creating it. To
+//!   avoid that, call `expire` first.
+//! - A plain HSET clears a field's expiry, while HINCRBY and similar commands keep it. See [`Ttl`].
 //!
-//! Times are Unix time in milliseconds; an expiry is kept as one of 1 to [`MOST_EXPIRE_AT_MS`]. Knows nothing of keys, commands or propagation.
+//! Times are Unix milliseconds, and expiries are clamped to `1..=`[`MAX_EXPIRE_AT_MS`]. Knows nothing about keys,
+//! commands or propagation.
 
 pub mod compact;
 mod expiry_index;
@@ -21,19 +22,19 @@ use crate::types::dict::{self, Dict};
 pub use crate::types::member::Pair;
 use expiry_index::{Deadline, ExpiryIndex};
 
-/// Random fields that are looked at for one that has not expired.
+/// Maximum random picks when looking for an unexpired field.
 const RANDOM_TRIES: usize = 32;
-/// Fields that are looked at one after the other when chance finds none.
+/// Maximum fields searched linearly if the random picks find only expired ones.
 const RANDOM_WALK: usize = 4096;
 
-/// The latest expiry of a field, that of Redis 7.4: some 2200 years.
+/// The latest possible field expiry, as in Redis 7.4: about 2200 years after the epoch.
 pub const MOST_EXPIRE_AT_MS: u64 = (1 << 46) - 1;
 
-/// hash-max-listpack-entries and hash-max-listpack-value.
+/// The limits of the compact encoding: `hash-max-listpack-entries` and `hash-max-listpack-value`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub max_fields: usize,
-    /// Bytes of a field or a value.
+    /// Maximum length of a field or value.
     pub max_bytes: usize,
 }
 
@@ -41,27 +42,27 @@ impl Limits {
     /// Redis 7's defaults.
     pub const DEFAULT: Self = Self { max_fields: 512, max_bytes: 64 };
 
-    /// Whether a compact hash may take these in.
+    /// Returns whether the field and value are short enough for a compact hash.
     #[inline]
     pub fn allow(&self, field: &[u8], value: &[u8]) -> bool {
         field.len() <= self.max_bytes && value.len() <= self.max_bytes
     }
 
-    /// Whether a compact hash may have that many fields.
+    /// Returns whether a compact hash may have this many fields.
     #[inline]
     pub fn allow_fields(&self, fields: usize) -> bool {
         fields <= self.max_fields
     }
 }
 
-/// What a write of a value does to the field's expiry.
+/// Whether writing a value clears or keeps the field's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
     Drop,
     Keep,
 }
 
-/// What a field was before a write.
+/// A field's state before a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prior {
     pub expire_at_ms: Option<u64>,
@@ -74,18 +75,18 @@ impl Prior {
     }
 }
 
-/// Whether a field with that expiry can be read.
+/// Returns whether a field with this expiry is still readable.
 #[inline]
 pub fn is_live(expire_at_ms: Option<u64>, now_ms: u64) -> bool {
     expire_at_ms.is_none_or(|at_ms| at_ms >= now_ms)
 }
 
-/// The expiry that is kept for the one wanted.
+/// Clamps an expiry to the storable range.
 fn kept_expiry(expire_at_ms: Option<u64>) -> Option<u64> {
     expire_at_ms.map(|at_ms| at_ms.clamp(1, MOST_EXPIRE_AT_MS))
 }
 
-/// What [`Hash::expire_some`] came to.
+/// The result of [`Hash::expire_some`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expired {
     pub removed: usize,
@@ -93,13 +94,13 @@ pub struct Expired {
     pub more: bool,
 }
 
-/// The full form.
+/// A hash in the full encoding.
 ///
-/// A clone costs a pointer for each 15 000 fields or so; after that each side copies what it writes to, a segment of some 80 pointers and a
-/// field at a time.
+/// A clone costs one pointer per about 15,000 fields. Afterwards each side copies on write, one field and one segment
+/// of about 80 pointers at a time.
 ///
 /// Invariants
-/// - `expiries` has one deadline for each field that has an expiry, and no other
+/// - `expiries` has exactly one deadline for each field that has an expiry.
 #[derive(Clone, Debug, Default)]
 pub struct Hash {
     fields: Dict<Pair>,
@@ -111,7 +112,7 @@ impl Hash {
         Self::default()
     }
 
-    /// All fields of a compact hash.
+    /// Builds a full hash from a compact one.
     pub fn from_compact(bytes: &[u8]) -> Self {
         let mut hash = Self::new();
         for field in compact::fields(bytes) {
@@ -122,7 +123,7 @@ impl Hash {
         hash
     }
 
-    /// Number of fields, with those that have expired and are still there.
+    /// Returns the number of fields, including expired ones that have not been removed.
     #[inline]
     pub fn len(&self) -> usize {
         self.fields.len()
@@ -133,45 +134,45 @@ impl Hash {
         self.fields.is_empty()
     }
 
-    /// Bytes of everything; what clones share counts in each.
+    /// Returns the total heap size. Shared memory counts in each clone.
     pub fn heap_bytes(&self) -> usize {
         self.fields.heap_bytes() + self.expiries.heap_bytes()
     }
 
-    /// Moves what stands alone in memory of the fields, a part a call: see [`Dict::relocate`].
+    /// Defragments one segment of fields per call. See [`Dict::relocate`].
     pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
         self.fields.relocate(position, moves, Pair::relocate)
     }
 
-    /// When the first field expires; in the past if one has expired and is still there.
+    /// Returns the earliest field expiry, which is in the past if an expired field has not been removed.
     #[inline]
     pub fn earliest_expiry(&self) -> Option<u64> {
         self.expiries.first().map(|deadline| deadline.at_ms)
     }
 
-    /// How many fields have an expiry.
+    /// Returns the number of fields that have an expiry.
     pub fn expiring_len(&self) -> usize {
         self.expiries.len()
     }
 
-    /// How many fields have expired and are still there.
+    /// Returns the number of expired fields that have not been removed.
     pub fn expired_len(&self, now_ms: u64) -> usize {
         self.expiries.count_before(now_ms)
     }
 
-    /// Asks the CPU for what a look-up of the field reads first.
+    /// Prefetches the memory that a lookup of `field` reads first.
     #[inline]
     pub fn prefetch(&self, field: &[u8]) {
         self.fields.prefetch(dict::hash(field));
     }
 
-    /// A field that has not expired.
+    /// Returns the field if it exists and has not expired.
     #[inline]
     fn live(&self, field: &[u8], now_ms: u64) -> Option<&Pair> {
         self.fields.get(dict::hash(field), field).filter(|pair| is_live(pair.expire_at_ms(), now_ms))
     }
 
-    /// The value of a field that has not expired.
+    /// Returns the field's value if it exists and has not expired.
     #[inline]
     pub fn get(&self, field: &[u8], now_ms: u64) -> Option<&[u8]> {
         self.live(field, now_ms).map(Pair::value)
@@ -182,12 +183,13 @@ impl Hash {
         self.live(field, now_ms).is_some()
     }
 
-    /// What is known of a field, expired or not. `None` if it is not there.
+    /// Returns the field's state even if it has expired, or `None` if it is absent.
     pub fn prior(&self, field: &[u8]) -> Option<Prior> {
         self.fields.get(dict::hash(field), field).map(|pair| Prior { expire_at_ms: pair.expire_at_ms() })
     }
 
-    /// Sets a field; tells what it was, `None` if it is new. An expired field counts as there, as in Redis.
+    /// Sets a field, and returns its previous state or `None` if it is new. As in Redis, an expired field counts as
+    /// existing.
     pub fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<Prior> {
         let hash = dict::hash(field);
         let replaced = self.fields.update(hash, field, |pair| {
@@ -204,7 +206,7 @@ impl Hash {
         Some(Prior { expire_at_ms: before })
     }
 
-    /// Adds a field; the way to load many. Nothing happens if it is there already, of which it tells with `false`.
+    /// Adds a field, for bulk loading. Returns `false` and changes nothing if the field exists.
     pub fn load(&mut self, field: &[u8], value: &[u8], expire_at_ms: Option<u64>) -> bool {
         let hash = dict::hash(field);
         let expire_at_ms = kept_expiry(expire_at_ms);
@@ -215,7 +217,7 @@ impl Hash {
         is_new
     }
 
-    /// Takes a field out; tells what it was.
+    /// Removes a field and returns its previous state.
     pub fn delete(&mut self, field: &[u8]) -> Option<Prior> {
         let hash = dict::hash(field);
         let expire_at_ms = self.fields.remove(hash, field)?.expire_at_ms();
@@ -223,7 +225,7 @@ impl Hash {
         Some(Prior { expire_at_ms })
     }
 
-    /// Gives a field an expiry, or takes it away; tells what the field was, `None` if it is not there.
+    /// Sets or clears a field's expiry. Returns its previous state, or `None` if it is absent.
     pub fn set_expiry(&mut self, field: &[u8], expire_at_ms: Option<u64>) -> Option<Prior> {
         let hash = dict::hash(field);
         let before = self.fields.get(hash, field)?.expire_at_ms();
@@ -235,7 +237,7 @@ impl Hash {
         Some(Prior { expire_at_ms: before })
     }
 
-    /// Keeps the expiries in step with a field's expiry.
+    /// Updates the expiry index after a field's expiry has changed.
     #[inline]
     fn note(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
         if before == after {
@@ -249,7 +251,7 @@ impl Hash {
         }
     }
 
-    /// Takes out up to `budget` fields that have expired, the earliest first, each shown to `removed`.
+    /// Removes up to `budget` expired fields, earliest first, and calls `removed` for each.
     pub fn expire_some(&mut self, now_ms: u64, budget: usize, mut removed: impl FnMut(&[u8])) -> Expired {
         let mut count = 0;
         while let Some(deadline) = self.expiries.first().filter(|deadline| !is_live(Some(deadline.at_ms), now_ms)) {
@@ -267,18 +269,19 @@ impl Hash {
         Expired { removed: count, more: false }
     }
 
-    /// All fields, expired or not.
+    /// Iterates over all fields, including expired ones.
     pub fn iter(&self) -> impl Iterator<Item = &Pair> {
         self.fields.iter()
     }
 
-    /// Visits some `count` fields from the cursor on, expired or not, and tells where to go on: 0 is the start and, as an answer, the end.
-    /// Has the guarantee of SCAN while the hash changes; of a frozen clone each field is visited once.
+    /// Visits about `count` fields from `cursor`, including expired ones, and returns the next cursor. 0 starts a walk,
+    /// and a result of 0 ends it. Gives SCAN's guarantee while the hash changes, and visits each field of an unchanging
+    /// clone exactly once.
     pub fn walk(&self, cursor: u64, count: usize, visit: impl FnMut(&Pair)) -> u64 {
         self.fields.scan(cursor, count, visit)
     }
 
-    /// HSCAN: as [`Self::walk`], but for fields that have expired.
+    /// Implements HSCAN: like [`Self::walk`], but skips expired fields.
     pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, mut visit: impl FnMut(&Pair)) -> u64 {
         self.walk(cursor, count, |pair| {
             if is_live(pair.expire_at_ms(), now_ms) {
@@ -287,8 +290,8 @@ impl Hash {
         })
     }
 
-    /// A field by chance among those that have not expired, each with nearly the same; `random` gives 64 random bits at a time.
-    /// Finds none only if there is none, or if nearly all of very many have expired and none was taken out yet.
+    /// Returns a nearly uniform random unexpired field. `random` returns 64 random bits per call. Returns `None` only
+    /// if there is no such field, or if nearly all fields of a very large hash have expired without being removed.
     pub fn random(&self, now_ms: u64, mut random: impl FnMut() -> u64) -> Option<&Pair> {
         let is_live = |pair: &&Pair| is_live(pair.expire_at_ms(), now_ms);
         if self.earliest_expiry().is_none_or(|at_ms| at_ms >= now_ms) {
@@ -302,7 +305,7 @@ impl Hash {
         self.iter().take(RANDOM_WALK).find(is_live)
     }
 
-    /// Makes the hash empty and frees about `budget` fields of what was in it; tells whether more are left to free.
+    /// Empties the hash and frees about `budget` of its fields. Returns whether more remain to be freed.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.fields.drop_some(budget) || self.expiries.drop_some(budget)
     }

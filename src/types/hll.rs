@@ -1,24 +1,24 @@
-//! HyperLogLog: an estimate of how many different elements were added, kept in a string value in Redis's own byte format.
+//! HyperLogLog: an estimate of the number of distinct elements, stored in a string value in Redis's byte format.
 //!
-//! Guarantee: after the same additions and merges the bytes are those of Redis 7.0, and so is the estimate: DUMP, GET and replication
-//! between the two agree. What differs is that corrupted registers are noticed in more cases (runs that go beyond the last register,
-//! an opcode without its second byte).
+//! After the same additions and merges, the bytes and the estimate equal those of Redis 7.0, so DUMP, GET and
+//! replication are compatible. The only difference is that more kinds of corruption are detected (runs beyond the last
+//! register, an opcode without its second byte).
 //!
-//! A value is a header of 16 bytes and the registers:
+//! A value is a 16-byte header followed by the registers:
 //!
 //! | bytes | header |
 //! |---|---|
 //! | 0 .. 4 | `HYLL` |
 //! | 4 | 0 dense, 1 sparse |
 //! | 5 .. 8 | zeros |
-//! | 8 .. 16 | the last estimate, little endian; the highest bit says that it no longer holds |
+//! | 8 .. 16 | the cached estimate, little endian; the highest bit marks it as stale |
 //!
 //! Invariants
-//! - the functions take any bytes: what a client wrote with SET is refused with an [`Error`], never with a panic
-//! - a function that fails leaves a value as valid as it was
+//! - The functions accept any bytes. Invalid data that a client wrote with SET yields an [`Error`], never a panic.
+//! - A function that fails leaves a valid value valid.
 //!
-//! Where it comes from: MurmurHash64A; the estimator of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches",
-//! arXiv:1702.01284; the sparse opcodes are described in [`sparse`].
+//! The hash is MurmurHash64A. The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
+//! sketches", arXiv:1702.01284. [`sparse`] describes the sparse opcodes.
 
 mod dense;
 mod estimate;
@@ -28,13 +28,13 @@ pub use sparse::decode;
 
 use dense::DENSE_BYTES;
 
-/// Bits of an element's hash that choose its register.
+/// Number of hash bits that select an element's register.
 const INDEX_BITS: u32 = 14;
-/// Registers of a value.
+/// Number of registers.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
-/// Bits of the hash in which the first one is looked for.
+/// Number of hash bits searched for the first set bit.
 const PATTERN_BITS: u32 = 64 - INDEX_BITS;
-/// Values of a 6-bit register.
+/// Number of distinct values of a 6-bit register.
 const REGISTER_VALUES: usize = 64;
 
 const MAGIC: &[u8; 4] = b"HYLL";
@@ -43,13 +43,13 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const CACHE_AT: usize = 8;
 const HEADER_BYTES: usize = 16;
-/// In the last byte of the header.
+/// The flag in the last header byte that marks the cached estimate as stale.
 const STALE: u8 = 0x80;
 
-/// Redis's seed of the element hash.
+/// Redis's seed for hashing elements.
 const SEED: u64 = 0xadc8_3b19;
 
-/// One byte a register.
+/// Unpacked registers, one byte each.
 pub type Registers = [u8; REGISTERS];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// As PFDEBUG ENCODING answers.
+    /// Returns the name that PFDEBUG ENCODING reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Dense => "dense",
@@ -70,14 +70,14 @@ impl Encoding {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The string is no HyperLogLog: Redis answers `WRONGTYPE`.
+    /// The string is not a HyperLogLog. Redis replies with `WRONGTYPE`.
     NotHyperLogLog,
-    /// The header is right and the registers are not: Redis answers `INVALIDOBJ`.
+    /// The header is valid but the registers are not. Redis replies with `INVALIDOBJ`.
     Corrupted,
 }
 
 impl Error {
-    /// The error line that Redis sends.
+    /// Returns the error text that Redis sends.
     pub fn message(self) -> &'static str {
         match self {
             Self::NotHyperLogLog => "WRONGTYPE Key is not a valid HyperLogLog string value.",
@@ -86,7 +86,7 @@ impl Error {
     }
 }
 
-/// What a sketch without elements is: sparse, with an estimate of 0 that holds.
+/// Creates an empty sparse sketch with a valid cached estimate of 0.
 pub fn create() -> Vec<u8> {
     let mut value = vec![0; HEADER_BYTES];
     value[..MAGIC.len()].copy_from_slice(MAGIC);
@@ -95,7 +95,7 @@ pub fn create() -> Vec<u8> {
     value
 }
 
-/// Reads the header. The registers of a sparse value are looked at by the functions that need them.
+/// Validates the header and returns the encoding. Sparse registers are validated by the functions that read them.
 pub fn validate(value: &[u8]) -> Result<Encoding, Error> {
     if value.len() < HEADER_BYTES || !value.starts_with(MAGIC) {
         return Err(Error::NotHyperLogLog);
@@ -107,10 +107,10 @@ pub fn validate(value: &[u8]) -> Result<Encoding, Error> {
     }
 }
 
-/// Adds an element; tells whether a register changed. The value becomes dense when the sparse form would be longer than
-/// `sparse_max_bytes`, header included (hll-sparse-max-bytes).
+/// Adds an element, and returns whether a register changed. The value becomes dense if the sparse encoding, including
+/// the header, would exceed `sparse_max_bytes` (`hll-sparse-max-bytes`).
 ///
-/// The caller calls [`invalidate_cache`] once after the elements of a command, also when it created the value without any.
+/// The caller must call [`invalidate_cache`] once after a command's elements, even if it created the value without any.
 pub fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Error> {
     let hit = Hit::of(element);
     match validate(value)? {
@@ -119,13 +119,14 @@ pub fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Resu
     }
 }
 
-/// As [`add`] for a value that is dense, where it lies. `None` when it is not.
+/// Adds an element to a dense value in place, and returns whether a register changed. Returns `None` if the value is
+/// not dense.
 pub fn add_in_place(value: &mut [u8], element: &[u8]) -> Option<bool> {
     let dense = validate(value) == Ok(Encoding::Dense);
     dense.then(|| dense::raise(&mut value[HEADER_BYTES..], Hit::of(element)))
 }
 
-/// Whether [`add`] would change a register: so that a value is copied only when it is to be written.
+/// Returns whether [`add`] would change a register, so that the caller copies a value only if it will be written.
 pub fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> {
     let hit = Hit::of(element);
     let register = match validate(value)? {
@@ -135,25 +136,25 @@ pub fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> {
     Ok(register < hit.pattern)
 }
 
-/// The estimate that the value holds, unless it was changed since. Only of a value that [`validate`] takes.
+/// Returns the cached estimate, or `None` if it is stale. The value must pass [`validate`].
 pub fn cached_count(value: &[u8]) -> Option<u64> {
     let (cache, _) = value.get(CACHE_AT..)?.split_first_chunk::<8>()?;
     (cache[7] & STALE == 0).then_some(u64::from_le_bytes(*cache))
 }
 
-/// Keeps an estimate in the value. One of 2^63 or more leaves the value marked as changed, as in Redis.
+/// Caches an estimate in the value. As in Redis, an estimate of 2^63 or more sets the stale bit.
 pub fn set_cached_count(value: &mut [u8], count: u64) {
     debug_assert!(validate(value).is_ok());
     value[CACHE_AT..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
 }
 
-/// Says that the estimate held in the value is none of its registers.
+/// Marks the cached estimate as stale.
 pub fn invalidate_cache(value: &mut [u8]) {
     debug_assert!(validate(value).is_ok());
     value[HEADER_BYTES - 1] |= STALE;
 }
 
-/// The estimate by the registers, whatever is cached. Redis replies with it as an `i64`.
+/// Computes the estimate from the registers, ignoring the cache. Redis replies with it as an `i64`.
 pub fn count(value: &[u8]) -> Result<u64, Error> {
     let histogram = match validate(value)? {
         Encoding::Dense => dense::histogram(&value[HEADER_BYTES..]),
@@ -162,7 +163,7 @@ pub fn count(value: &[u8]) -> Result<u64, Error> {
     Ok(estimate::cardinality(&histogram))
 }
 
-/// Makes the value dense; tells whether it was not. The cached estimate stays.
+/// Converts the value to the dense encoding, keeping the cached estimate. Returns whether it was sparse.
 pub fn promote(value: &mut Vec<u8>) -> Result<bool, Error> {
     match validate(value)? {
         Encoding::Dense => Ok(false),
@@ -175,18 +176,18 @@ pub fn promote(value: &mut Vec<u8>) -> Result<bool, Error> {
     }
 }
 
-/// Gives the value these registers, in the dense form.
+/// Overwrites the value's registers, in the dense encoding.
 fn make_dense(value: &mut Vec<u8>, registers: &Registers) {
     value.resize(DENSE_BYTES, 0);
     value[ENCODING_AT] = DENSE;
     dense::pack(registers, &mut value[HEADER_BYTES..]);
 }
 
-/// The registers that several values have together: the largest of each.
+/// The union of several sketches: the maximum of each register.
 #[derive(Clone, Debug)]
 pub struct Union {
     registers: Box<Registers>,
-    /// Whether one of the values was dense.
+    /// Whether any input was dense.
     dense: bool,
 }
 
@@ -197,7 +198,7 @@ impl Default for Union {
 }
 
 impl Union {
-    /// Takes a value in. After an error the union is of no use.
+    /// Merges a value into the union. After an error the union is unusable.
     pub fn add(&mut self, value: &[u8]) -> Result<(), Error> {
         match validate(value)? {
             Encoding::Dense => {
@@ -209,20 +210,20 @@ impl Union {
         }
     }
 
-    /// As PFDEBUG GETREG answers, of one value.
+    /// Returns the registers, which PFDEBUG GETREG reports for a union of one value.
     pub fn registers(&self) -> &Registers {
         &self.registers
     }
 
-    /// PFCOUNT of several keys.
+    /// Estimates the union's cardinality, for PFCOUNT with several keys.
     pub fn count(&self) -> u64 {
         let mut histogram = [0; REGISTER_VALUES];
         self.registers.iter().for_each(|register| histogram[usize::from(*register)] += 1);
         estimate::cardinality(&histogram)
     }
 
-    /// PFMERGE: raises the registers of the destination, which is one of the values taken in if it existed, and [`create`]d otherwise.
-    /// It becomes dense if one of the values was. The cached estimate is marked as changed.
+    /// Writes the union to `destination`, for PFMERGE. The destination must be one of the inputs, or new from
+    /// [`create`]. It becomes dense if any input was dense, and its cached estimate is marked as stale.
     pub fn write_to(&self, destination: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Error> {
         let mut encoding = validate(destination)?;
         let mut trail = sparse::Trail::default();
@@ -243,15 +244,16 @@ impl Union {
     }
 }
 
-/// Elements of a self test: a core is not to be busy with it for long.
+/// Number of elements in the self-test, small enough not to block a shard for long.
 const TEST_ELEMENTS: u64 = 10_000;
-/// Up to so many bytes a value of a self test is sparse, as by default: to add to one takes as long as it is, so one without a limit would take
-/// most of a second.
+/// The self-test's sparse size limit, which equals the default. A sparse insertion takes linear time, so without a
+/// limit the test would take most of a second.
 const TEST_SPARSE_BYTES: usize = 3000;
-/// Standard errors that an estimate may be off in a self test.
+/// Maximum deviation of an estimate in the self-test, in standard errors.
 const TEST_ERRORS: f64 = 6.0;
 
-/// PFSELFTEST: that both forms agree with each other, and their estimates with what was added. What is wrong, in words.
+/// Runs PFSELFTEST: checks that both encodings agree and that their estimates are accurate. Returns a description of
+/// any failure.
 pub fn self_test(seed: u64) -> Result<(), String> {
     let (mut sparse, mut dense) = (create(), create());
     let failed = |error: Error| error.message().to_owned();
@@ -271,7 +273,7 @@ pub fn self_test(seed: u64) -> Result<(), String> {
         if count(&sparse) != Ok(estimate) {
             return Err("dense/sparse disagree".to_owned());
         }
-        // Among ten, one that coincides with another is unlikely and no failure.
+        // Allow an error of at least 1, because a collision among ten elements is unlikely but legitimate.
         let most = (standard_error * TEST_ERRORS * number as f64).ceil().max(1.0);
         if (estimate.abs_diff(number)) as f64 > most {
             return Err(format!("Too big error. card:{number} abserr:{}", estimate.abs_diff(number)));
@@ -281,18 +283,18 @@ pub fn self_test(seed: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Which register an element raises, and to what.
+/// The register that an element maps to, and the value that it raises the register to.
 #[derive(Clone, Copy, Debug)]
 struct Hit {
     index: usize,
-    /// 1 to 51: the place of the first one among the bits above the index.
+    /// Position of the lowest set bit above the index bits, from 1 to 51.
     pattern: u8,
 }
 
 impl Hit {
     fn of(element: &[u8]) -> Self {
         let hash = murmur_hash_64a(element, SEED);
-        // A bit above those that are looked at ends the search.
+        // A sentinel bit above the pattern bits ends the search.
         let pattern = (hash >> INDEX_BITS | 1 << PATTERN_BITS).trailing_zeros() + 1;
         Self { index: hash as usize % REGISTERS, pattern: pattern as u8 }
     }

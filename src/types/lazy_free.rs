@@ -1,9 +1,10 @@
 //! Lazy free: large objects are freed incrementally, so dropping an entry never waits for its elements.
 //!
-//! The object of every dropped entry (deleted, overwritten, expired, evicted, flushed) comes here. A small one is freed at once. A large one is queued
-//! for [`free_some`] if the thread has called [`open`], and otherwise freed at once too.
+//! The object of every dropped entry (deleted, overwritten, expired, evicted or flushed) passes through here. A small
+//! one is freed immediately. A large one is queued for [`free_some`] if the thread has called [`enable`], and otherwise
+//! freed immediately too.
 //!
-//! Queues are thread-local; only the total of queued bytes is shared.
+//! Queues are thread-local. Only the total of queued bytes is shared.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,10 +13,10 @@ use super::Object;
 use super::list::Debris;
 use crate::base::memory;
 
-/// What waits here.
+/// An item in the lazy-free queue.
 enum Pending {
     Object(Object),
-    /// What was cut off a list that goes on without it.
+    /// Nodes trimmed from a list that is still in use.
     Debris(Debris),
 }
 
@@ -35,27 +36,27 @@ impl Pending {
     }
 }
 
-/// Up to so many elements an object is freed at once: some microseconds.
+/// Maximum elements of an object that is freed immediately, which takes a few microseconds.
 const AT_ONCE: usize = 256;
-/// The same in bytes: what hangs on few entries may be many elements.
+/// Maximum heap size of an object that is freed immediately. An object with few entries can still own many allocations.
 const BYTES_AT_ONCE: usize = 64 << 10;
 
-/// What waits on all threads.
+/// Bytes queued on all threads.
 static ALL_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static OPEN: Cell<bool> = const { Cell::new(false) };
-    /// Each with the bytes that are still to come from it; one at least.
+    /// Queued items, each with the bytes that it has yet to free (at least 1).
     static QUEUE: RefCell<Vec<(Pending, usize)>> = const { RefCell::new(Vec::new()) };
     static BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// From now on this thread calls [`free_some`] while [`is_empty`] is false.
+/// Enables lazy freeing on this thread, which must then call [`free_some`] whenever [`is_empty`] is false.
 pub fn open() {
     OPEN.set(true);
 }
 
-/// Takes an object that nobody can reach any more.
+/// Frees an unreachable object, immediately if it is small and otherwise incrementally.
 pub fn free_later(object: Box<Object>) {
     let is_small = object.len() <= AT_ONCE && object.heap_bytes() <= BYTES_AT_ONCE;
     if is_small || !is_open() {
@@ -64,7 +65,7 @@ pub fn free_later(object: Box<Object>) {
     enqueue(Pending::Object(*object));
 }
 
-/// Takes what was cut off a list.
+/// Frees nodes trimmed from a list, incrementally if there are many.
 pub fn free_debris_later(debris: Debris) {
     if debris.len() > AT_ONCE as u64 && is_open() {
         enqueue(Pending::Debris(debris));
@@ -72,7 +73,7 @@ pub fn free_debris_later(debris: Debris) {
 }
 
 fn is_open() -> bool {
-    // A thread that ends has no queue any more.
+    // Thread-locals may already be destroyed while the thread exits.
     OPEN.try_with(Cell::get).unwrap_or(false)
 }
 
@@ -83,31 +84,32 @@ fn enqueue(pending: Pending) {
 }
 
 fn set_bytes(bytes: usize) {
-    // Wraps where bytes go, and so do additions.
+    // A decrease wraps around, and so does `fetch_add`, so the total stays correct.
     ALL_BYTES.fetch_add(bytes.wrapping_sub(BYTES.replace(bytes)), Ordering::Relaxed);
 }
 
-/// Whether nothing waits to be freed.
+/// Returns whether this thread's queue is empty.
 #[inline]
 pub fn is_empty() -> bool {
     BYTES.get() == 0
 }
 
-/// How many objects wait to be freed.
+/// Returns the number of objects in this thread's queue.
 pub fn len() -> usize {
     QUEUE.with_borrow(Vec::len)
 }
 
-/// About how many bytes wait to be freed, on all threads: they count as used, and no longer need to be evicted.
+/// Returns the approximate bytes queued on all threads. They still count as used memory, but eviction need not reclaim
+/// them.
 #[inline]
 pub fn all_bytes() -> usize {
     ALL_BYTES.load(Ordering::Relaxed)
 }
 
-/// Frees about `budget` elements. Whether more is left.
+/// Frees about `budget` elements. Returns whether more remain.
 pub fn free_some(budget: usize) -> bool {
     let Some((mut pending, bytes)) = QUEUE.with_borrow_mut(Vec::pop) else { return false };
-    // What is left of it is not looked at: that may take longer than to free some of it.
+    // Measure the bytes freed instead of the bytes remaining, which could take longer to compute than this step.
     let before = memory::thread_bytes();
     let left = if pending.drop_some(budget) {
         let freed = usize::try_from(before - memory::thread_bytes()).unwrap_or(0);
@@ -127,7 +129,7 @@ mod tests {
     use crate::types::Collection;
     use crate::types::stream::{Id, Stream};
 
-    /// No step looks at what it does not free, or this would take minutes.
+    /// A step must not traverse the parts that it does not free, or this test would take minutes.
     #[test]
     fn each_step_is_as_long_as_what_it_frees() {
         const CONSUMERS: usize = 300_000;

@@ -1,8 +1,9 @@
-//! The x87 80-bit `long double` in software: what INCRBYFLOAT and HINCRBYFLOAT calculate with on the machines Redis runs on.
+//! A software implementation of the x87 80-bit `long double`, which Redis uses for INCRBYFLOAT and HINCRBYFLOAT on x86.
 //!
-//! A double would not do: its 53 bits print as 10.59999999999999964 where Redis's 64 print as 10.6.
+//! A double is not precise enough: its 53 bits print as 10.59999999999999964 where Redis's 64 bits print as 10.6.
 //!
-//! Invariant: a finite value's mantissa has its highest bit set, or the exponent is the lowest, or the value is zero.
+//! Invariants
+//! - A finite non-zero value has the mantissa's highest bit set, unless its exponent is the minimum.
 
 use std::ops::{Add, Sub};
 
@@ -12,10 +13,10 @@ use super::float_text::{self, FloatText, Format, Rounded};
 
 const EXTENDED: Format = Format { mantissa_bits: 64, min_exponent: -16445, max_exponent: 16320 };
 
-/// Redis reads no number of this many bytes or more (`MAX_LONG_DOUBLE_CHARS`).
+/// Redis rejects numbers of this many bytes or more (`MAX_LONG_DOUBLE_CHARS`).
 const MAX_CHARS: usize = 5 * 1024;
 
-/// Digits behind the point that are printed: as many as still look exact for what people type.
+/// Number of decimal places printed: as many as still look exact for typical input.
 const FRACTION_DIGITS: usize = 17;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,14 +57,14 @@ impl LongDouble {
     /// The least finite value.
     pub const MIN: LongDouble = LongDouble { negative: true, ..LongDouble::MAX };
 
-    /// `self < other` as in C: false if either is NaN, and both zeroes are equal.
+    /// Returns `self < other` as in C: false if either is NaN, and both zeroes are equal.
     pub fn is_below(self, other: LongDouble) -> bool {
         let difference = self - other;
         difference.negative && !matches!(difference.magnitude, Magnitude::Finite { mantissa: 0, .. } | Magnitude::Nan)
     }
 
-    /// The whole of `text` as C's `strtold` reads it, decimal, hexadecimal or `inf`. Refused, as by Redis ("value is not a valid
-    /// float"), are blanks, NaN, what is out of range, and texts of 5 KiB or more.
+    /// Parses all of `text` as C's `strtold` does: decimal, hexadecimal or `inf`. Like Redis ("value is not a valid
+    /// float"), it rejects whitespace, NaN, out-of-range values, and texts of 5 KiB or more.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() >= MAX_CHARS {
             return None;
@@ -80,13 +81,12 @@ impl LongDouble {
         }
     }
 
-    /// False for the results that Redis refuses: "increment would produce NaN or Infinity".
+    /// Returns `false` for the results that Redis rejects with "increment would produce NaN or Infinity".
     pub fn is_finite(self) -> bool {
         matches!(self.magnitude, Magnitude::Finite { .. })
     }
 
-    /// The decimal form without an exponent, rounded to 17 digits behind the point and stripped of trailing zeros
-    /// (`LD_STR_HUMAN`).
+    /// Formats the value without an exponent, rounded to 17 decimal places and without trailing zeros (`LD_STR_HUMAN`).
     pub fn to_text(self) -> String {
         let digits = match self.magnitude {
             Magnitude::Finite { mantissa, exponent } => fixed_point(mantissa, exponent),
@@ -115,7 +115,8 @@ impl Add for LongDouble {
             (Infinite, _) => self,
             (_, Infinite) => other,
             (Finite { mantissa: a, exponent: e }, Finite { mantissa: b, exponent: f }) => {
-                // The one with the larger exponent first: it is also the larger, or both exponents are equal.
+                // Put the larger exponent first. Unless the exponents are equal, that operand also has the larger
+                // magnitude.
                 if e >= f {
                     add_finite((self.negative, a, e), (other.negative, b, f))
                 } else {
@@ -134,12 +135,12 @@ impl Sub for LongDouble {
     }
 }
 
-/// The sum of two (negative, mantissa, exponent); the first exponent is not the smaller one.
+/// Adds two (negative, mantissa, exponent) values. The first exponent must be at least the second.
 fn add_finite((negative, a, e): (bool, u64, i32), (other_negative, b, f): (bool, u64, i32)) -> LongDouble {
-    /// As many bits below the mantissa as leave room for a carry.
+    /// Extra bits below the mantissa: the most that still leave room for a carry.
     const GUARD_BITS: u32 = 63;
     if a == 0 {
-        // Its exponent may be larger than the other's only if both are zero or of the lowest exponent.
+        // Zero has the minimum exponent, so the other operand has it too and is the result.
         let negative = if b == 0 { negative && other_negative } else { other_negative };
         return LongDouble { negative, magnitude: Magnitude::Finite { mantissa: b, exponent: f } };
     }
@@ -156,15 +157,16 @@ fn add_finite((negative, a, e): (bool, u64, i32), (other_negative, b, f): (bool,
     LongDouble { negative, magnitude: rounded.into() }
 }
 
-/// `value >> count` with the lowest bit set if any bit was lost. The bits of both operands are far above that one, so it only
-/// tells the rounding on which side of a tie the exact sum lies.
+/// Returns `value >> count`, with the lowest bit set if any set bit was lost. That bit is far below both operands'
+/// bits, so it only decides which way a tie is rounded.
 fn shift_right_sticky(value: u128, count: u32) -> u128 {
     let kept = value.checked_shr(count).unwrap_or(0);
     let lost = kept.checked_shl(count).unwrap_or(0) != value;
     kept | u128::from(lost)
 }
 
-/// `mantissa * 2^exponent` in decimal, rounded to [`FRACTION_DIGITS`] places, ties to even, without trailing zeros.
+/// Formats `mantissa * 2^exponent` in decimal, rounded to [`FRACTION_DIGITS`] places with ties to even, without
+/// trailing zeros.
 fn fixed_point(mantissa: u64, exponent: i32) -> String {
     if exponent >= 0 {
         return (BigUint::from(mantissa) << exponent).to_string();
@@ -179,7 +181,7 @@ fn fixed_point(mantissa: u64, exponent: i32) -> String {
     }
 }
 
-/// `value / 2^count` to the nearest integer, ties to even; `count` is at least 1.
+/// Returns `value / 2^count`, rounded to nearest with ties to even. `count` is at least 1.
 fn shift_right_to_even(value: BigUint, count: u32) -> BigUint {
     let count = u64::from(count);
     let half = value.bit(count - 1);
@@ -303,7 +305,7 @@ mod tests {
 
     #[test]
     fn ties_and_the_smallest_differences() {
-        // From 2^63 on, the mantissa's last bit is worth 1: halves are ties, and any more than half is not.
+        // From 2^63, the mantissa's last bit is worth 1, so exactly 0.5 is a tie and anything more rounds up.
         assert_eq!(sum("9223372036854775809", "0.5"), "9223372036854775810");
         assert_eq!(sum("9223372036854775808", "0.5"), "9223372036854775808");
         assert_eq!(sum("18446744073709551614", "0.5"), "18446744073709551614");

@@ -1,25 +1,25 @@
-//! Runs of elements that are kept compressed in memory: the middle of a long list, old blocks of a stream.
+//! In-memory LZ4 compression of packed runs, for the middle of long lists and old stream blocks.
 //!
-//! What is compressed is this process's own and trusted. Knows nothing of what the runs are made of.
+//! The compressed data comes from this process and is trusted. Knows nothing about the contents of a run.
 
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
 
-/// Larger runs stay as they are: reading a bit of one would take too long.
+/// Larger runs are not compressed, because reading a small part of one would take too long.
 const MAX_COMPRESSED_BYTES: usize = 32 << 10;
-/// Smaller ones as well: nothing to gain.
+/// Smaller runs are not compressed, because there is nothing to gain.
 const MIN_COMPRESSED_BYTES: usize = if cfg!(test) { 16 } else { 128 };
 
-/// Whether to try.
+/// Whether a run is, or should be, compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packing {
     Plain,
     Compressed,
 }
 
-/// After an attempt that saved nothing at most so many runs are left as they are, before the next attempt.
+/// Maximum number of runs skipped after a failed compression attempt.
 const MAX_PATIENCE: u8 = 63;
 
-/// Whether runs are worth an attempt to compress them: no longer each, once some were not.
+/// Exponential backoff for compression: after attempts that saved nothing, more and more runs are skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Attempts {
     patience: u8,
@@ -44,7 +44,7 @@ impl Attempts {
     }
 }
 
-/// The compressor's own memory.
+/// The compressor's reusable buffers.
 #[derive(Default)]
 pub struct Lz4 {
     table: Option<CompressTable>,
@@ -52,7 +52,7 @@ pub struct Lz4 {
 }
 
 impl Lz4 {
-    /// `run` compressed, if that saves an eighth and the run's size is worth it.
+    /// Compresses `run`. Returns `None` if its size is out of range or compression saves no more than an eighth.
     pub fn compress(&mut self, run: &[u8]) -> Option<&[u8]> {
         if !(MIN_COMPRESSED_BYTES..=MAX_COMPRESSED_BYTES).contains(&run.len()) {
             return None;
@@ -67,14 +67,15 @@ impl Lz4 {
     }
 }
 
-/// Unpacks what [`Lz4::compress`] packed, `raw_bytes` in all.
+/// Decompresses the output of [`Lz4::compress`] into `room`. `raw_bytes` is the uncompressed size.
 #[inline]
 pub fn decompress<'a>(packed: &[u8], raw_bytes: usize, room: &'a mut Vec<u8>) -> &'a [u8] {
     if room.len() < raw_bytes {
         room.resize(raw_bytes, 0);
     }
-    let len = decompress_into(packed, &mut room[..raw_bytes]).unwrap_or_else(|error| panic!("a damaged run: {error}"));
-    assert_eq!(len, raw_bytes, "a damaged run");
+    let len = decompress_into(packed, &mut room[..raw_bytes])
+        .unwrap_or_else(|error| panic!("corrupt compressed run: {error}"));
+    assert_eq!(len, raw_bytes, "corrupt compressed run");
     &room[..raw_bytes]
 }
 
@@ -96,7 +97,7 @@ mod tests {
             tries.count()
         };
         assert_eq!(tried(Packing::Compressed), 1000);
-        // After 1, 3, 7, 15 and 31 runs, then after every 63.
+        // Attempts happen after skipping 1, 3, 7, 15 and 31 runs, then after every 63.
         assert_eq!(tried(Packing::Plain), 20);
         assert!(tried(Packing::Compressed) > 900);
     }

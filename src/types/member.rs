@@ -1,8 +1,8 @@
-//! The elements of sets and hashes: each one allocation behind an 8-byte tagged pointer.
+//! The elements of sets and hashes, each a single reference-counted allocation with an 8-byte tagged pointer.
 //!
-//! The pointer: 48 bits of address and 16 bits that belong to the table the element is in.
+//! The pointer holds 48 address bits and a 16-bit tag that belongs to the containing table.
 //!
-//! The allocation, without padding; lengths are in groups of 7 bits, low ones first:
+//! The allocation has no padding. Lengths are varints of 7 bits per byte, low bits first:
 //!
 //! | [`Member`] | [`Pair`] |
 //! |---|---|
@@ -11,14 +11,15 @@
 //! | length, name | length, field |
 //! | | length, value |
 //!
-//! The head byte counts the owners, up to [`MOST_OWNERS`]; a clone beyond that is a copy. Its top bit flags a pair's expiry.
+//! The head byte is the reference count, up to [`MAX_OWNERS`]. A clone beyond that copies the block. The head's top bit
+//! flags a pair's expiry.
 //!
-//! Ownership: a handle is one owner. All bytes but the head are written only by an owner that is the only one (through `&mut`), and the head
-//! only by atomic operations, so owners on several cores may read at once. The block goes with its last owner.
+//! Each handle is one owner. The head is accessed only atomically, and the other bytes are written only by a sole owner
+//! through `&mut`, so owners on several threads can read concurrently. The last owner frees the block.
 //!
 //! Invariants
-//! - a block is of exactly the size class that its lengths and flag ask for: freeing needs no stored size
-//! - the head counts at least the handle that one looks through
+//! - A block's size class follows exactly from its lengths and flag, so freeing needs no stored size.
+//! - The reference count includes every live handle.
 
 use std::alloc::{self, Layout};
 use std::fmt;
@@ -33,53 +34,53 @@ use crate::types::dict::Element;
 const ADDRESS_BITS: u32 = 48;
 const ADDRESS: usize = (1 << ADDRESS_BITS) - 1;
 
-/// Owners that one block counts.
+/// Maximum reference count of a block.
 pub const MOST_OWNERS: u8 = 0x7f;
 const FLAG: u8 = 0x80;
 
 const HEAD_BYTES: usize = 1;
 const EXPIRY_BYTES: usize = 8;
-/// Bytes of the longest length.
+/// Maximum size of an encoded length.
 const LENGTH_BYTES: usize = usize::BITS.div_ceil(7) as usize;
 
-/// How a kind of block is laid out: the head first.
+/// The layout of one kind of block. Every layout starts with the head byte.
 trait Shape {
-    /// Bytes in use.
+    /// Returns the number of bytes in use.
     ///
     /// # Safety
-    /// The block is one of this shape.
+    /// `block` points to a block of this shape.
     unsafe fn size(block: *const u8) -> usize;
 }
 
-/// One owner of a block.
+/// An owning handle to a block.
 struct Block<S: Shape> {
     tagged: NonNull<u8>,
     shape: PhantomData<S>,
 }
 
-// SAFETY: the head is only touched atomically, and everything else only written by an owner that is alone, as the module's head says.
+// SAFETY: the head is accessed only atomically, and all other bytes are written only by a sole owner.
 unsafe impl<S: Shape> Send for Block<S> {}
-// SAFETY: as above; a shared handle can read and be cloned, both of which any number of cores may do at once.
+// SAFETY: a shared handle only allows reading and cloning, which any number of threads may do concurrently.
 unsafe impl<S: Shape> Sync for Block<S> {}
 
 fn layout(size: usize) -> Layout {
     match Layout::from_size_align(good_size(size), 1) {
         Ok(layout) => layout,
-        Err(_) => panic!("an element of {size} bytes"),
+        Err(_) => panic!("element too large: {size} bytes"),
     }
 }
 
 impl<S: Shape> Block<S> {
-    /// A block of that size with one owner. `fill` writes everything but the head, as the shape asks for.
+    /// Allocates a block of `size` bytes with one owner. `fill` must write everything except the head.
     ///
     /// # Safety
-    /// What `fill` writes together with the flags makes `S::size` answer `size`.
+    /// With `flags` and the bytes that `fill` writes, `S::size` must return `size`.
     unsafe fn new(size: usize, flags: u8, fill: impl FnOnce(Writer)) -> Self {
         let layout = layout(size);
-        // SAFETY: the layout has a size, as every block has a head.
+        // SAFETY: the size is not zero, because every block has a head.
         let Some(block) = NonNull::new(unsafe { alloc::alloc(layout) }) else { alloc::handle_alloc_error(layout) };
         assert!(block.addr().get() & !ADDRESS == 0, "an address beyond 48 bits");
-        // SAFETY: the head is within the size, and nobody else knows the block.
+        // SAFETY: the head is within the allocation, and no other reference to the block exists.
         unsafe { block.write(flags | 1) };
         fill(Writer { at: block.as_ptr() });
         Self { tagged: block, shape: PhantomData }
@@ -92,7 +93,7 @@ impl<S: Shape> Block<S> {
 
     #[inline]
     fn head(&self) -> &AtomicU8 {
-        // SAFETY: the head lives as long as this owner and is only touched atomically once the block is made.
+        // SAFETY: the head lives as long as this owner, and is accessed only atomically after construction.
         unsafe { AtomicU8::from_ptr(self.block()) }
     }
 
@@ -101,10 +102,10 @@ impl<S: Shape> Block<S> {
         self.head().load(Ordering::Relaxed) & FLAG != 0
     }
 
-    /// Whether there is no other owner; with `&mut` there can be none until the borrow ends.
+    /// Returns whether this is the only owner. With `&mut self`, that stays true until the borrow ends.
     #[inline]
     fn is_alone(&mut self) -> bool {
-        // Acquire: what other owners read before they left is read before what is written now.
+        // Acquire: reads by former owners must happen before the writes that follow.
         self.head().load(Ordering::Acquire) & MOST_OWNERS == 1
     }
 
@@ -126,20 +127,20 @@ impl<S: Shape> Block<S> {
         self.tagged = unsafe { NonNull::new_unchecked(tagged) };
     }
 
-    /// The length that stands at an offset and the bytes after it, as far as the length says.
+    /// Returns the length-prefixed bytes at `offset`.
     ///
     /// # Safety
-    /// A length stands there, and so many bytes after it.
+    /// The block has a length at `offset`, followed by that many bytes.
     #[inline]
     unsafe fn bytes_at(&self, offset: usize) -> &[u8] {
-        // SAFETY: the caller's promise. The bytes do not change while there is a shared borrow of an owner.
+        // SAFETY: guaranteed by the caller. The bytes cannot change while an owner is borrowed.
         unsafe {
             let (length, bytes) = read_length(self.block().add(offset));
             std::slice::from_raw_parts(bytes, length)
         }
     }
 
-    /// Moves the block if it stands alone in memory and has no other owner; how many bytes.
+    /// Reallocates the block if it is unshared and on a sparse page. Returns the bytes moved.
     fn relocate(&mut self) -> usize {
         if !is_sparse(self.head()) || !self.is_alone() {
             return 0;
@@ -148,12 +149,13 @@ impl<S: Shape> Block<S> {
         self.size()
     }
 
-    /// A block with the same content.
+    /// Returns a new block with the same contents.
     #[cold]
     fn copy(&self) -> Self {
         let size = self.size();
         let flags = self.head().load(Ordering::Relaxed) & FLAG;
-        // SAFETY: both blocks have at least `size` bytes and are different; the head is left out, since others may change it meanwhile.
+        // SAFETY: the blocks are distinct and both have at least `size` bytes. The head is skipped, because other
+        // owners may modify it concurrently.
         let mut copy = unsafe {
             let from = self.block();
             Self::new(size, flags, |to| {
@@ -184,36 +186,36 @@ impl<S: Shape> Clone for Block<S> {
 impl<S: Shape> Drop for Block<S> {
     #[inline]
     fn drop(&mut self) {
-        // An owner that is alone stays so, which saves the atomic write. Otherwise as `Arc` does it: what this owner read happens before
-        // the last one frees the block.
+        // A sole owner stays the sole owner, so it can skip the atomic write. Otherwise, as in `Arc`, this owner's
+        // reads must happen before the last owner frees the block.
         if !self.is_alone() {
             if self.head().fetch_sub(1, Ordering::Release) & MOST_OWNERS != 1 {
                 return;
             }
             fence(Ordering::Acquire);
         }
-        // SAFETY: this was the last owner; the size class follows from the content, which is intact.
+        // SAFETY: this was the last owner, and the size class follows from the contents, which are intact.
         unsafe { alloc::dealloc(self.block(), layout(self.size())) };
     }
 }
 
-/// Writes a new block from its beginning on.
+/// A cursor that writes a block sequentially.
 struct Writer {
     at: *mut u8,
 }
 
 impl Writer {
     /// # Safety
-    /// The block has room for that much more.
+    /// The block has at least `bytes` more bytes.
     unsafe fn skip(&mut self, bytes: usize) {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         self.at = unsafe { self.at.add(bytes) };
     }
 
     /// # Safety
-    /// The block has room, and does not overlap with the bytes.
+    /// The block has room for `bytes` and does not overlap them.
     unsafe fn put(&mut self, bytes: &[u8]) {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             self.at.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
             self.skip(bytes.len());
@@ -221,7 +223,7 @@ impl Writer {
     }
 
     /// # Safety
-    /// As for [`Self::put`], for both.
+    /// The block has room for the length and `bytes`, and does not overlap them.
     unsafe fn put_with_length(&mut self, bytes: &[u8]) {
         let mut room = [0; LENGTH_BYTES];
         let mut used = 0;
@@ -232,7 +234,7 @@ impl Writer {
             left >>= 7;
         }
         room[used] = left as u8;
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             self.put(&room[..=used]);
             self.put(bytes);
@@ -240,13 +242,13 @@ impl Writer {
     }
 }
 
-/// A length, and where it ends.
+/// Decodes a length, and returns it with a pointer to the following byte.
 ///
 /// # Safety
-/// A length stands there.
+/// `at` points to an encoded length.
 #[inline]
 unsafe fn read_length(at: *const u8) -> (usize, *const u8) {
-    // SAFETY: the caller's promise, for this byte and those that `read_long_length` reads.
+    // SAFETY: guaranteed by the caller, for this byte and the bytes that `read_long_length` reads.
     unsafe {
         let first = usize::from(at.read());
         if first < 0x80 { (first, at.add(1)) } else { read_long_length(at) }
@@ -256,9 +258,9 @@ unsafe fn read_length(at: *const u8) -> (usize, *const u8) {
 unsafe fn read_long_length(mut at: *const u8) -> (usize, *const u8) {
     let (mut length, mut shift) = (0, 0);
     loop {
-        // SAFETY: the length goes on as long as top bits are set.
+        // SAFETY: the length continues as long as the previous byte's top bit is set.
         let byte = unsafe { at.read() };
-        // SAFETY: as above; at most one past the end of the block.
+        // SAFETY: the result is at most one past the end of the block.
         at = unsafe { at.add(1) };
         length |= usize::from(byte & 0x7f) << shift;
         if byte < 0x80 {
@@ -268,7 +270,7 @@ unsafe fn read_long_length(mut at: *const u8) -> (usize, *const u8) {
     }
 }
 
-/// Bytes that so many bytes take together with their length.
+/// Returns the size of `bytes` bytes including their length prefix.
 #[inline]
 fn with_length(bytes: usize) -> usize {
     bytes + (bytes.max(1).ilog2() as usize) / 7 + 1
@@ -279,7 +281,7 @@ struct MemberShape;
 impl Shape for MemberShape {
     #[inline]
     unsafe fn size(block: *const u8) -> usize {
-        // SAFETY: a length stands after the head.
+        // SAFETY: a length follows the head.
         HEAD_BYTES + with_length(unsafe { read_length(block.add(HEAD_BYTES)) }.0)
     }
 }
@@ -290,7 +292,7 @@ pub struct Member(Block<MemberShape>);
 
 impl Member {
     pub fn new(name: &[u8]) -> Self {
-        // SAFETY: head, length and name are what the size is made of.
+        // SAFETY: the size is the sum of the head, the length and the name.
         Self(unsafe {
             Block::new(HEAD_BYTES + with_length(name.len()), 0, |mut writer| {
                 writer.skip(HEAD_BYTES);
@@ -301,20 +303,20 @@ impl Member {
 
     #[inline]
     pub fn name(&self) -> &[u8] {
-        // SAFETY: that is where the name is.
+        // SAFETY: the length-prefixed name follows the head.
         unsafe { self.0.bytes_at(HEAD_BYTES) }
     }
 }
 
 struct PairShape;
 
-/// Where the field's length is.
+/// Returns the offset of the field's length prefix.
 #[inline]
 fn field_at(head: u8) -> usize {
     HEAD_BYTES + EXPIRY_BYTES * usize::from(head >> 7)
 }
 
-/// Bytes of a pair.
+/// Returns the size of a pair in bytes.
 fn pair_size(field: usize, value: usize, expire_at_ms: Option<u64>) -> usize {
     HEAD_BYTES + expire_at_ms.map_or(0, |_| EXPIRY_BYTES) + with_length(field) + with_length(value)
 }
@@ -322,7 +324,8 @@ fn pair_size(field: usize, value: usize, expire_at_ms: Option<u64>) -> usize {
 impl Shape for PairShape {
     #[inline]
     unsafe fn size(block: *const u8) -> usize {
-        // SAFETY: the head comes first, then what it flags, then the lengths, each with what it counts.
+        // SAFETY: the block holds the head, the expiry if flagged, and the length-prefixed field and value, in that
+        // order.
         unsafe {
             let head = AtomicU8::from_ptr(block.cast_mut()).load(Ordering::Relaxed);
             let (field, at) = read_length(block.add(field_at(head)));
@@ -332,15 +335,15 @@ impl Shape for PairShape {
     }
 }
 
-/// A field of a hash with its value, and perhaps the time when it expires.
+/// A hash field with its value and optional expiry.
 #[derive(Clone)]
 pub struct Pair(Block<PairShape>);
 
 impl Pair {
-    /// `expire_at_ms` is Unix time in milliseconds.
+    /// Creates a pair. `expire_at_ms` is Unix time in milliseconds.
     pub fn new(field: &[u8], value: &[u8], expire_at_ms: Option<u64>) -> Self {
         let flags = if expire_at_ms.is_some() { FLAG } else { 0 };
-        // SAFETY: head, expiry if flagged, and both texts with their lengths are what the size is made of.
+        // SAFETY: the size is the sum of the head, the expiry if flagged, and both length-prefixed texts.
         Self(unsafe {
             Block::new(pair_size(field.len(), value.len(), expire_at_ms), flags, |mut writer| {
                 writer.skip(HEAD_BYTES);
@@ -355,11 +358,11 @@ impl Pair {
 
     #[inline]
     pub fn field(&self) -> &[u8] {
-        // SAFETY: that is where the field is.
+        // SAFETY: `field_at` returns the offset of the length-prefixed field.
         unsafe { self.0.bytes_at(field_at(self.0.head().load(Ordering::Relaxed))) }
     }
 
-    /// Where the value's length is.
+    /// Returns the offset of the value's length prefix.
     #[inline]
     fn value_at(&self) -> usize {
         let field = self.field();
@@ -374,19 +377,19 @@ impl Pair {
 
     #[inline]
     pub fn expire_at_ms(&self) -> Option<u64> {
-        // SAFETY: a flagged head is followed by an expiry, aligned or not.
+        // SAFETY: a flagged head is followed by a possibly unaligned expiry.
         let read = || unsafe { self.0.block().add(HEAD_BYTES).cast::<u64>().read_unaligned() };
         self.0.is_flagged().then(read)
     }
 
-    /// Another value and expiry for the same field. The block is kept when it has no other owner and is of the right size class.
+    /// Replaces the value and expiry. Reuses the block if it is unshared and its size class is unchanged.
     pub fn set(&mut self, value: &[u8], expire_at_ms: Option<u64>) {
         let needed = pair_size(self.field().len(), value.len(), expire_at_ms);
         let same_place = expire_at_ms.is_some() == self.0.is_flagged();
         if same_place && layout(needed) == layout(self.0.size()) && self.0.is_alone() {
             let mut writer = Writer { at: self.0.block() };
-            // SAFETY: there is no other owner and the borrow is exclusive; `value` cannot lie in this block then. It has the room, since
-            // its size class is that of what is needed.
+            // SAFETY: there is no other owner and the borrow is exclusive, so `value` cannot point into this block. The
+            // block is large enough, because it has the required size class.
             unsafe {
                 let value_at = self.value_at();
                 if let Some(at_ms) = expire_at_ms {
@@ -402,7 +405,7 @@ impl Pair {
         self.0.set_tag(tag);
     }
 
-    /// Gives the field an expiry, or takes it away.
+    /// Sets or clears the field's expiry.
     pub fn set_expire_at_ms(&mut self, expire_at_ms: Option<u64>) {
         if expire_at_ms == self.expire_at_ms() {
             return;
@@ -421,11 +424,11 @@ impl Pair {
     }
 }
 
-/// What is the same for all.
+/// Implements the methods common to both element types.
 macro_rules! element {
     ($kind:ident, $name:ident) => {
         impl $kind {
-            /// Moves it if it stands alone in memory and has no other owner; how many bytes.
+            /// Reallocates the element if it is unshared and on a sparse page. Returns the bytes moved.
             pub fn relocate(&mut self) -> usize {
                 self.0.relocate()
             }

@@ -1,10 +1,12 @@
-//! Values: the structures of the collections, and leaf helpers for text: numbers, quoting, glob patterns, bit strings.
+//! Value types: the collection data structures, and helpers for numbers, quoting, glob patterns and bit strings.
 //!
-//! Guarantee: no operation of a collection stalls, however large it is: each touches a bounded number of nodes, a clone shares them, and
-//! freeing goes in steps. A helper reads and prints exactly what Redis 7 reads and prints, takes any bytes without panicking, and works in
-//! time and memory that its arguments bound.
+//! Guarantees
+//! - No operation on a collection stalls, whatever its size. Each touches a bounded number of nodes, clones share
+//!   nodes, and freeing is incremental.
+//! - The helpers parse and print exactly as Redis 7 does, accept any bytes without panicking, and use time and memory
+//!   bounded by their arguments.
 //!
-//! Knows nothing of keys, commands, replies or configuration.
+//! Knows nothing about keys, commands, replies or configuration.
 
 pub mod bits;
 pub mod byte_text;

@@ -1,11 +1,11 @@
-//! Numbers in text, read as strictly as Redis reads them.
+//! Parsing and formatting of numbers, with the same strictness as Redis.
 
 use super::float_text::{self, FloatText, Format, Rounded};
 
-/// The longest text of a 64-bit integer: `-9223372036854775808`.
+/// Length of the longest 64-bit integer: `-9223372036854775808`.
 const MAX_I64_CHARS: usize = 20;
 
-/// A decimal in the one form an `i64` prints as: no sign but `-`, no leading zeros, no blanks, no `-0`.
+/// Parses a canonical decimal `i64`: no `+`, leading zeros, whitespace or `-0`.
 #[inline]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text.split_first() {
@@ -22,7 +22,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     0i64.checked_sub_unsigned(magnitude)
 }
 
-/// A decimal in the one form a `u64` prints as.
+/// Parses a canonical decimal `u64`: no sign, leading zeros or whitespace.
 #[inline]
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     if text.len() > MAX_I64_CHARS || (text.first() == Some(&b'0') && text.len() > 1) || text.is_empty() {
@@ -45,15 +45,15 @@ fn digit(byte: u8) -> Option<u8> {
     (digit <= 9).then_some(digit)
 }
 
-/// A floating point number as C's `strtod` reads it: decimal, hexadecimal, `inf` or `infinity`, the whole text of it.
+/// Parses all of `text` as C's `strtod` does: decimal, hexadecimal, `inf` or `infinity`.
 ///
-/// Refused are blanks, NaN, and what is too large or too small for a double (a subnormal result is fine).
+/// Rejects whitespace, NaN, and values that overflow or underflow a double. Subnormal results are accepted.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     const DOUBLE: Format = Format { mantissa_bits: 53, min_exponent: -1074, max_exponent: 971 };
     match float_text::scan(text)? {
         FloatText::Infinity { negative } => Some(if negative { f64::NEG_INFINITY } else { f64::INFINITY }),
         FloatText::Decimal(decimal) => {
-            // The grammar was checked, so this is ASCII that `f64` can read, rounded correctly.
+            // The grammar has been checked, so this is ASCII that `f64` parses with correct rounding.
             let value: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
             (value.is_finite() && (value != 0.0 || decimal.is_zero())).then_some(value)
         }
@@ -68,8 +68,8 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     }
 }
 
-/// The same as C code reads it that asks `strtod` only where it stopped: the text ends at a zero byte, blanks may come before the number, no
-/// text at all is 0, and what is too large or too small is infinite or 0. NaN is refused.
+/// Parses like C code that calls `strtod` and checks only the end pointer. The text ends at a NUL byte, leading
+/// whitespace is allowed, empty text is 0, overflow gives infinity and underflow gives 0. NaN is rejected.
 pub fn parse_f64_as_c(text: &[u8]) -> Option<f64> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     if text.is_empty() {
@@ -93,7 +93,7 @@ pub fn parse_f64_as_c(text: &[u8]) -> Option<f64> {
     }
 }
 
-/// `mantissa * 2^exponent`, which a double holds exactly.
+/// Returns `mantissa * 2^exponent`, which must be exactly representable.
 fn double_from_parts(mantissa: u64, exponent: i32) -> f64 {
     const HIDDEN_BIT: u64 = 1 << 52;
     debug_assert!(mantissa < 2 * HIDDEN_BIT && (-1074..=971).contains(&exponent));
@@ -103,8 +103,8 @@ fn double_from_parts(mantissa: u64, exponent: i32) -> f64 {
     f64::from_bits(((exponent + 1075) as u64) << 52 | (mantissa & (HIDDEN_BIT - 1)))
 }
 
-/// A number of bytes as `redis.conf` writes it: `100`, `1k` (1000), `1kb` (1024), `m`, `mb`, `g`, `gb`, `b`; case ignored. What does
-/// not fit is the largest number. As in Redis, a size without a digit is 0.
+/// Parses a memory size in `redis.conf` syntax, ignoring case: `100`, `1k` (1000), `1kb` (1024), `m`, `mb`, `g`, `gb`,
+/// `b`. Saturates on overflow. As in Redis, a size without digits is 0.
 pub fn parse_memory(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (number, unit) = text.split_at(digits);
@@ -122,15 +122,15 @@ pub fn parse_memory(text: &[u8]) -> Option<u64> {
     Some(number.iter().fold(0, add).saturating_mul(factor))
 }
 
-/// The value as an integer, if it is one and not beyond 2^62: what Redis writes, and in a small sorted set keeps, as an integer.
-/// Minus zero is 0.
+/// Returns the value as an integer if it is integral and its magnitude is at most 2^62. Redis prints such values as
+/// integers, and stores them as integers in a small sorted set. Negative zero becomes 0.
 pub fn whole(value: f64) -> Option<i64> {
     const MOST: f64 = (1u64 << 62) as f64;
     let whole = value as i64;
     (value.abs() <= MOST && whole as f64 == value).then_some(whole)
 }
 
-/// A number with 17 significant digits, as C's `%.17g` prints it: every double has its own text.
+/// Formats a number with 17 significant digits like C's `%.17g`, which distinguishes all doubles.
 pub fn general_17(value: f64) -> String {
     const DIGITS: i32 = 17;
     if value.is_infinite() {

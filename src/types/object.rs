@@ -1,4 +1,5 @@
-//! What all collections have in common: their kinds, the limits of their compact forms, and the object that a large one is.
+//! Types common to all collections: their kinds, the limits of their compact encodings, and the [`Object`] enum for
+//! large ones.
 
 use super::hash::{self, Hash};
 use super::list::{self, List};
@@ -21,12 +22,12 @@ pub enum Kind {
 impl Kind {
     const ALL: [Kind; 6] = [Kind::String, Kind::List, Kind::Set, Kind::Zset, Kind::Hash, Kind::Stream];
 
-    /// The type of that name, in whatever case.
+    /// Returns the type with this name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| name.eq_ignore_ascii_case(kind.name().as_bytes()))
     }
 
-    /// As TYPE names it.
+    /// Returns the name that TYPE reports.
     pub fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
@@ -39,7 +40,7 @@ impl Kind {
     }
 }
 
-/// Where compact forms end; each field is the directive of its name.
+/// The limits of the compact encodings, each set by the corresponding directives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encodings {
     pub hash: hash::Limits,
@@ -52,7 +53,7 @@ pub struct Encodings {
 }
 
 impl Default for Encodings {
-    /// Redis's.
+    /// Returns Redis's defaults.
     fn default() -> Self {
         Self {
             hash: hash::Limits::DEFAULT,
@@ -66,7 +67,7 @@ impl Default for Encodings {
     }
 }
 
-/// A collection that is not compact.
+/// A collection in its full (non-compact) encoding.
 #[derive(Clone)]
 pub enum Object {
     List(List),
@@ -76,7 +77,7 @@ pub enum Object {
     Stream(Stream),
 }
 
-/// The type of one kind of collection.
+/// A full collection type that can be stored in an [`Object`].
 pub trait Collection: Sized {
     const KIND: Kind;
     fn of(object: &Object) -> Option<&Self>;
@@ -110,7 +111,7 @@ macro_rules! collections {
                 }
             }
 
-            /// Elements, fields or entries.
+            /// Returns the number of elements, fields or entries.
             pub fn len(&self) -> usize {
                 match self {
                     $(Object::$variant(collection) => collection.len() as usize,)*
@@ -121,14 +122,14 @@ macro_rules! collections {
                 self.len() == 0
             }
 
-            /// Bytes of its allocations, about, beside its own.
+            /// Returns the approximate heap size, excluding the `Object` itself.
             pub fn heap_bytes(&self) -> usize {
                 match self {
                     $(Object::$variant(collection) => collection.heap_bytes(),)*
                 }
             }
 
-            /// Frees some `budget` elements of an object that nobody needs any more. Whether more is left.
+            /// Frees about `budget` elements of a discarded object. Returns whether more remain.
             pub fn drop_some(&mut self, budget: usize) -> bool {
                 match self {
                     $(Object::$variant(collection) => collection.drop_some(budget),)*
@@ -147,8 +148,9 @@ impl std::fmt::Debug for Object {
 }
 
 impl Object {
-    /// Moves what stands alone in memory, so that the pages around it can go back to the system: a list that is not very long at once, some elements of
-    /// another collection, none of a stream. Returns where to go on; 0 is the start, and as an answer the end.
+    /// Reallocates parts that are on sparse pages, so that the pages can be returned to the system. A list is moved in
+    /// one call unless it is very large, a stream is never moved, and other types move a few elements per call. Returns
+    /// the next position: 0 starts a pass, and a result of 0 ends it.
     pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
         match self {
             Object::List(list) => {
@@ -162,7 +164,7 @@ impl Object {
         }
     }
 
-    /// Redis's name of the encoding.
+    /// Returns the encoding name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match self {
             Object::List(list) => list.encoding().name(),
@@ -173,12 +175,12 @@ impl Object {
     }
 }
 
-/// Redis's name of the encoding of a compact collection.
+/// Returns the encoding name that OBJECT ENCODING reports for a compact collection.
 pub fn packed_encoding(kind: Kind, bytes: &[u8]) -> &'static str {
     match kind {
         Kind::Set => set::compact::encoding(bytes),
         Kind::Hash if hash::compact::keeps_expiries(bytes) => "listpackex",
         Kind::Hash | Kind::List | Kind::Zset => "listpack",
-        Kind::String | Kind::Stream => unreachable!("no packed form of a {}", kind.name()),
+        Kind::String | Kind::Stream => unreachable!("a {} has no packed encoding", kind.name()),
     }
 }

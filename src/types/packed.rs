@@ -1,19 +1,22 @@
-//! Strings and integers one behind the other in a run of bytes: the compact form of small values, and the blocks of large ones.
+//! Packed runs: strings and integers concatenated in a byte string. Small values and the blocks of large ones use this
+//! format.
 //!
-//! An element is a tag and what the tag says:
+//! An element is a tag byte and its payload:
 //!
 //! | tag | element |
 //! |---|---|
 //! | 0 ..= 191 | a string of that many bytes, which follow |
-//! | 192 ..= 199 | an integer of 1 to 8 bytes, which follow, little endian, signed |
+//! | 192 ..= 199 | a signed little-endian integer in the following 1 to 8 bytes |
 //! | 200 ..= 253 | the integers 0 to 53 |
-//! | 254, 255 | a string with its length in the 2 or 4 bytes that follow |
+//! | 254, 255 | a string with its length in the following 2 or 4 bytes |
 //!
 //! Invariants
-//! - a text that is exactly the decimal of an `i64` is an integer, always; any other is a string: equal texts have equal bytes here
-//! - there is one encoding of each element, the shortest
+//! - A text is stored as an integer exactly if it is the canonical decimal form of an `i64`, so equal texts have equal
+//!   encodings.
+//! - Each element has one encoding, the shortest.
 //!
-//! The bytes are this process's own and trusted: a run that does not decode is a broken invariant. Knows nothing of what the elements mean.
+//! The bytes come from this process and are trusted, so a run that does not decode is a bug. Knows nothing about what
+//! the elements mean.
 
 const MAX_SHORT: usize = 191;
 const INTEGER: u8 = 192;
@@ -22,21 +25,21 @@ const MAX_SMALL: i64 = 53;
 const LENGTH_16: u8 = 254;
 const LENGTH_32: u8 = 255;
 
-/// The longest text of an `i64`.
+/// Maximum length of an `i64` in decimal.
 pub const MAX_INTEGER_TEXT: usize = 20;
 
-/// An element as it stands in a run.
+/// A decoded element of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Item<'a> {
     Int(i64),
     Str(&'a [u8]),
 }
 
-/// Room for the text of an integer.
+/// A buffer for an integer's decimal text.
 pub type IntegerText = [u8; MAX_INTEGER_TEXT];
 
 impl<'a> Item<'a> {
-    /// What a text is stored as.
+    /// Returns the item that `text` is stored as.
     #[inline]
     pub fn of(text: &'a [u8]) -> Self {
         match parse_canonical(text) {
@@ -45,7 +48,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The text, written to `room` if it is an integer's.
+    /// Returns the item as text, formatting an integer into `room`.
     #[inline]
     pub fn text<'r>(self, room: &'r mut IntegerText) -> &'r [u8]
     where
@@ -57,7 +60,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Length of the text.
+    /// Returns the length of the item's text.
     #[inline]
     pub fn text_len(self) -> usize {
         match self {
@@ -70,7 +73,7 @@ impl<'a> Item<'a> {
         self.text(&mut [0; MAX_INTEGER_TEXT]).to_vec()
     }
 
-    /// Bytes that [`push_item`] appends for it.
+    /// Returns the number of bytes that [`push_item`] appends for this item.
     #[inline]
     pub fn encoded_len(self) -> usize {
         match self {
@@ -107,7 +110,8 @@ pub fn push_item(out: &mut Vec<u8>, item: Item<'_>) {
                 out.push(LENGTH_16);
                 out.extend_from_slice(&length.to_le_bytes());
             } else {
-                let length = u32::try_from(text.len()).unwrap_or_else(|_| panic!("an element of {} bytes", text.len()));
+                let length =
+                    u32::try_from(text.len()).unwrap_or_else(|_| panic!("element too large: {} bytes", text.len()));
                 out.push(LENGTH_32);
                 out.extend_from_slice(&length.to_le_bytes());
             }
@@ -116,7 +120,7 @@ pub fn push_item(out: &mut Vec<u8>, item: Item<'_>) {
     }
 }
 
-/// The element at the beginning of a run, and its length there. `None` of an empty run.
+/// Returns the first element of a run and its encoded size, or `None` if the run is empty.
 #[inline]
 pub fn first(run: &[u8]) -> Option<(Item<'_>, usize)> {
     let (&tag, rest) = run.split_first()?;
@@ -140,21 +144,21 @@ pub fn first(run: &[u8]) -> Option<(Item<'_>, usize)> {
     })
 }
 
-/// The elements of a run.
+/// An iterator over the elements of a run.
 #[derive(Clone, Debug)]
 pub struct Items<'a> {
     run: &'a [u8],
     at: usize,
 }
 
-/// All elements of a run.
+/// Iterates over the elements of a run.
 #[inline]
 pub fn items(run: &[u8]) -> Items<'_> {
     Items { run, at: 0 }
 }
 
 impl Items<'_> {
-    /// Where the next element begins in the run.
+    /// Returns the offset of the next element in the run.
     #[inline]
     pub fn offset(&self) -> usize {
         self.at
@@ -172,7 +176,7 @@ impl<'a> Iterator for Items<'a> {
     }
 }
 
-/// An `i64` whose text is exactly this.
+/// Parses `text` if it is the canonical decimal form of an `i64`.
 #[inline]
 pub fn parse_canonical(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -213,7 +217,7 @@ fn write_integer(number: i64, room: &mut IntegerText) -> &[u8] {
     &room[at..]
 }
 
-/// Bytes that tell a signed integer from all others.
+/// Returns the minimum number of bytes that hold `number` in two's complement.
 #[inline]
 fn integer_bytes(number: i64) -> usize {
     let significant = 65 - (if number < 0 { !number } else { number }).leading_zeros() as usize;

@@ -1,19 +1,20 @@
-//! Quoted words: how inline commands and configuration lines are split, and how bytes are shown to people.
+//! Quoting: splits inline commands and configuration lines into words, and quotes bytes for display.
 //!
-//! Words are separated by blanks. `"..."` knows the escapes `\n \r \t \b \a \xHH` and takes any other escaped byte as it is;
-//! `'...'` knows `\'` only. A closing quote ends its word, so a blank or the end of the line must follow it.
+//! Words are separated by whitespace. `"..."` supports the escapes `\n \r \t \b \a \xHH` and takes any other escaped
+//! byte literally. `'...'` supports only `\'`. A closing quote ends its word, so whitespace or the end of the line must
+//! follow it.
 //!
-//! The rules are those of Redis's inline protocol and `redis.conf`, but for the NUL byte: Redis's lines end at one, here it
-//! is a byte like any other, so that no request is executed in part.
+//! The rules are those of Redis's inline protocol and `redis.conf`, except for NUL. Redis ends a line at a NUL byte,
+//! whereas here it is an ordinary byte, so that no request is executed in part.
 
 use std::fmt::{self, Write};
 use std::ops::Range;
 
-/// A quote was not closed, or a closing quote is followed by something else than a blank.
+/// Error: a quote is not closed, or a closing quote is not followed by whitespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unbalanced;
 
-/// The words of `line`; `None` when its quotes are unbalanced.
+/// Splits `line` into words. Returns `None` if its quotes are unbalanced.
 pub fn split_quoted(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut bytes = Vec::with_capacity(line.len());
     let mut ranges = Vec::new();
@@ -21,9 +22,9 @@ pub fn split_quoted(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(ranges.into_iter().map(|range| bytes[range].to_vec()).collect())
 }
 
-/// Appends the words of `line` to `out`, one behind the other, and tells `each` where in `out` a word lies.
+/// Appends the words of `line` to `out`, and calls `each` with each word's range in `out`.
 ///
-/// `out` grows by at most `line.len()` bytes. After an error it holds the words before the bad one, and a part of that.
+/// `out` grows by at most `line.len()` bytes. After an error it holds the preceding words and part of the invalid one.
 pub fn split_quoted_into(line: &[u8], out: &mut Vec<u8>, mut each: impl FnMut(Range<usize>)) -> Result<(), Unbalanced> {
     let mut rest = line;
     loop {
@@ -37,7 +38,7 @@ pub fn split_quoted_into(line: &[u8], out: &mut Vec<u8>, mut each: impl FnMut(Ra
     }
 }
 
-/// Reads one word into `out`, returns what follows it.
+/// Reads one word into `out` and returns the rest of the line.
 fn read_word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
     while let Some((&byte, tail)) = rest.split_first() {
         match byte {
@@ -101,7 +102,7 @@ fn skip_blanks(line: &[u8]) -> &[u8] {
     &line[blanks..]
 }
 
-/// C's `isspace`: vertical tab and form feed too, though inside a line these two do not end an unquoted word.
+/// Matches C's `isspace`. That includes vertical tab and form feed, although these do not end an unquoted word.
 pub fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r')
 }
@@ -125,7 +126,7 @@ fn hex_value(digit: u8) -> u8 {
     }
 }
 
-/// Shown between double quotes, everything but printable ASCII escaped; [`split_quoted`] reads it back.
+/// Displays bytes in double quotes, escaping everything except printable ASCII. [`split_quoted`] parses the result.
 pub struct Quoted<'a>(pub &'a [u8]);
 
 impl fmt::Display for Quoted<'_> {
@@ -147,12 +148,12 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// [`Quoted`] as a text.
+/// Formats bytes as a [`Quoted`] string.
 pub fn quote(bytes: &[u8]) -> String {
     Quoted(bytes).to_string()
 }
 
-/// The word as it is where [`split_quoted`] reads that back, otherwise [`Quoted`].
+/// Returns the word unchanged if [`split_quoted`] would parse it back, and as a [`Quoted`] string otherwise.
 pub fn quote_if_needed(word: &[u8]) -> String {
     let is_plain = !word.is_empty() && word.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(byte));
     if is_plain { String::from_utf8_lossy(word).into_owned() } else { quote(word) }

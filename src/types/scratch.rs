@@ -6,18 +6,18 @@ use std::cell::Cell;
 
 use super::lz4::Lz4;
 
-/// A buffer that an exceptionally large element has grown beyond this is given back.
+/// A buffer that has grown beyond this size is freed after use.
 const MAX_KEPT_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
 pub struct Scratch {
-    /// Where compressed runs are unpacked.
+    /// The buffer for decompressed runs.
     pub raw: Vec<u8>,
-    /// Where changed runs are built.
+    /// The buffer for building edited runs.
     pub built: Vec<u8>,
-    /// An encoded element that is looked for.
+    /// The encoded element to search for.
     pub needle: Vec<u8>,
-    /// Where elements begin.
+    /// Element offsets within a run.
     pub starts: Vec<u16>,
     pub lz4: Lz4,
 }
@@ -26,7 +26,7 @@ thread_local! {
     static SCRATCH: Cell<Option<Box<Scratch>>> = const { Cell::new(None) };
 }
 
-/// Lends the thread's scratch room.
+/// Runs `work` with the thread's scratch buffers.
 #[inline]
 pub fn with_scratch<R>(work: impl FnOnce(&mut Scratch) -> R) -> R {
     let mut scratch = SCRATCH.take().unwrap_or_default();

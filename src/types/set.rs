@@ -1,10 +1,10 @@
 //! The set type: a compact encoding for small sets, a hash table for large ones, and one interface to both.
 //!
 //! Guarantees
-//! - encodings and their limits are those of Redis 7.2; a set that has become a table stays one
-//! - a table's operations touch a bounded number of elements, see [`dict`](crate::types::dict)
+//! - Encodings and their limits match Redis 7.2. A set that has become a hash table never converts back.
+//! - Operations on a hash table touch a bounded number of elements. See [`dict`](crate::types::dict).
 //!
-//! Knows nothing of keys, commands and replies.
+//! Knows nothing about keys, commands or replies.
 
 pub mod compact;
 mod expiry;
@@ -18,14 +18,14 @@ use crate::types::member::Member;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use compact::{Add, Limits};
 
-/// Redis's name of the encoding of a full set.
+/// Redis's encoding name for a full set.
 pub const FULL: &str = "hashtable";
 
-/// A set as a table.
+/// A set in the full (hash table) encoding.
 #[derive(Clone, Debug, Default)]
 pub struct Set {
     members: Dict<Member>,
-    /// The members that have an expiry, see [`expiry`]. Never empty.
+    /// The members that have an expiry, or `None` if there are none. See [`expiry`].
     expiries: Option<Box<Hash>>,
 }
 
@@ -56,19 +56,19 @@ impl Set {
         self.members.contains(hash(member), member)
     }
 
-    /// Whether it was added.
+    /// Adds a member, and returns whether it is new.
     #[inline]
     pub fn add(&mut self, member: &[u8]) -> bool {
         self.members.insert_with(hash(member), member, || Member::new(member))
     }
 
-    /// Adds a member that is known not to be there; for loading what was a set before.
+    /// Adds a member that is known to be absent, for example when copying another set.
     #[inline]
     pub fn push(&mut self, member: &[u8]) {
         self.members.insert(hash(member), Member::new(member));
     }
 
-    /// Whether it was there.
+    /// Removes a member, and returns whether it was present.
     #[inline]
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.persist(member);
@@ -79,27 +79,28 @@ impl Set {
         self.members.iter().map(Member::name)
     }
 
-    /// Visits some `count` members from the cursor on and tells where to go on, with SCAN's guarantee; 0 is start and end.
+    /// Visits about `count` members from `cursor` with SCAN's guarantee, and returns the next cursor. 0 starts a scan,
+    /// and a result of 0 ends it.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8])) -> u64 {
         self.members.scan(cursor, count, |member| visit(member.name()))
     }
 
-    /// A member by chance; `random` gives 64 random bits at a time.
+    /// Returns a random member. `random` returns 64 random bits per call.
     pub fn random(&self, random: impl FnMut() -> u64) -> Option<&[u8]> {
         self.members.random(random).map(Member::name)
     }
 
-    /// Takes a member out by chance.
+    /// Removes and returns a random member.
     pub fn pop_random(&mut self, random: impl FnMut() -> u64) -> Option<Member> {
         self.members.take_random(random).inspect(|member| {
             self.persist(member.name());
         })
     }
 
-    /// Moves what stands alone in memory of the members, a part a call: see [`Dict::relocate`].
+    /// Defragments one segment of members per call. See [`Dict::relocate`].
     pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
         let next = self.members.relocate(position, moves, Member::relocate);
-        // A position is a hash value in both tables: the nearer one skips nothing.
+        // Positions are hash values in both tables, so resuming at the smaller one skips nothing.
         let next_expiry = self.expiries.as_mut().map_or(0, |expiries| expiries.relocate(position, moves));
         [next, next_expiry].into_iter().filter(|position| *position != 0).min().unwrap_or(0)
     }
@@ -109,38 +110,38 @@ impl Set {
             + self.expiries.as_ref().map_or(0, |expiries| size_of::<Hash>() + expiries.heap_bytes())
     }
 
-    /// Empties the set and frees about `budget` members; whether more are left to free.
+    /// Empties the set and frees about `budget` members. Returns whether more remain to be freed.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.members.drop_some(budget) || self.expiries.as_mut().is_some_and(|expiries| expiries.drop_some(budget))
     }
 }
 
-/// A set of either form, to read.
+/// A read-only view of a set in either encoding.
 #[derive(Clone, Copy, Debug)]
 pub enum SetRef<'a> {
     Compact(&'a [u8]),
-    /// All members, expired or not.
+    /// A full set, including any expired members.
     Full(&'a Set),
-    /// Without the members that have expired by this time.
+    /// A full set without the members that have expired by the given time.
     Live(&'a Set, u64),
 }
 
 impl<'a> SetRef<'a> {
-    /// A set without members.
+    /// The empty set.
     pub const NONE: SetRef<'static> = SetRef::Compact(&compact::NO_INTEGERS);
 
-    /// A table as it is seen at a time.
+    /// Returns a view of a full set that hides the members expired at `now_ms`.
     #[inline]
     pub fn at(set: &'a Set, now_ms: u64) -> Self {
         if is_live(set.earliest_expiry(), now_ms) { Self::Full(set) } else { Self::Live(set, now_ms) }
     }
 
-    /// Whether any member has an expiry.
+    /// Returns whether any member has an expiry.
     pub fn has_expiries(self) -> bool {
         matches!(self, Self::Full(set) | Self::Live(set, _) if set.expiries.is_some())
     }
 
-    /// See [`Set::expiry`].
+    /// Returns a member's expiry. See [`Set::expiry`].
     pub fn expiry(self, member: &[u8]) -> Option<u64> {
         match self {
             Self::Compact(_) => None,
@@ -177,7 +178,7 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// The same for what [`Self::iter`] gives, of this or another set.
+    /// Returns whether the set contains an item that [`Self::iter`] yielded for this or another set.
     #[inline]
     pub fn contains_item(self, member: Item<'_>) -> bool {
         match (self, member) {
@@ -186,7 +187,7 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// All members. Those of a full set come as strings, even where an integer would say the same: compare their texts.
+    /// Iterates over all members. A full set yields even integers as `Item::Str`, so compare items by their text.
     pub fn iter(self) -> impl Iterator<Item = Item<'a>> {
         let (small, full) = match self {
             Self::Compact(set) => (Some(compact::members(set)), None),
@@ -196,7 +197,7 @@ impl<'a> SetRef<'a> {
         small.into_iter().flatten().chain(full.into_iter().flatten().map(Item::Str))
     }
 
-    /// A member by chance; `random` gives 64 random bits at a time.
+    /// Returns a random member. `random` returns 64 random bits per call.
     pub fn random(self, mut random: impl FnMut() -> u64) -> Option<Item<'a>> {
         match self {
             Self::Compact(set) => {
@@ -209,7 +210,7 @@ impl<'a> SetRef<'a> {
     }
 }
 
-/// A set that is being put together or changed, in whichever form it has got to.
+/// An owned set that is being built or modified, and changes encoding as it grows.
 #[derive(Clone, Debug)]
 pub enum Draft {
     Compact(Vec<u8>),
@@ -217,12 +218,13 @@ pub enum Draft {
 }
 
 impl Draft {
-    /// An empty set of integers: what the results of SUNIONSTORE and SDIFFSTORE start as.
+    /// Creates an empty intset, the starting point for the results of SUNIONSTORE and SDIFFSTORE.
     pub fn integers() -> Self {
         Self::Compact(compact::intset())
     }
 
-    /// What SADD makes for that many members, of which this is the first (`setTypeCreate`). Its bytes go to an empty vector that is there.
+    /// Creates the empty set that SADD starts with for `count` members beginning with `first` (`setTypeCreate`). Reuses
+    /// `room`, which must be empty.
     pub fn for_members_in(mut room: Vec<u8>, first: &[u8], count: usize, limits: &Limits) -> Self {
         let is_integer = matches!(Item::of(first), Item::Int(_));
         if is_integer && count <= limits.intset_entries {
@@ -243,7 +245,8 @@ impl Draft {
         }
     }
 
-    /// Before that many members are added: a compact set that could not even hold those becomes a table (`setTypeMaybeConvert`).
+    /// Prepares for adding `count` members: converts a compact set to a hash table if `count` alone exceeds its limit
+    /// (`setTypeMaybeConvert`).
     pub fn expect(&mut self, count: usize, limits: &Limits) {
         if let Self::Compact(set) = self
             && needs_full(set, count, limits)
@@ -252,7 +255,7 @@ impl Draft {
         }
     }
 
-    /// Whether it was added.
+    /// Adds a member, and returns whether it is new.
     pub fn add(&mut self, member: &[u8], limits: &Limits) -> bool {
         match self {
             Self::Full(set) => set.add(member),
@@ -269,7 +272,7 @@ impl Draft {
         }
     }
 
-    /// Whether it was there.
+    /// Removes a member, and returns whether it was present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self {
             Self::Full(set) => set.remove(member),
@@ -278,7 +281,7 @@ impl Draft {
     }
 }
 
-/// Whether a compact set becomes a table before that many members are added to it, whatever they are.
+/// Returns whether adding `count` members converts a compact set to a hash table up front, whatever their values.
 pub fn needs_full(set: &[u8], count: usize, limits: &Limits) -> bool {
     let most = if compact::is_integers(set) { limits.intset_entries } else { limits.listpack_entries };
     count > most

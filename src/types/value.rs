@@ -5,28 +5,28 @@ use bytes::Bytes;
 pub use super::Kind;
 use super::Object;
 
-/// A string value as it is stored.
+/// A borrowed string value in its stored encoding.
 #[derive(Clone, Copy)]
 pub enum StrRef<'a> {
     Int(i64),
-    /// In the entry's own allocation.
+    /// Bytes stored in the entry's own allocation.
     Inline(&'a [u8]),
-    /// In an allocation of its own, which a reply can share.
+    /// Bytes in a separate allocation, which a reply can share.
     Shared(&'a Bytes),
 }
 
-/// A string value to be stored. The keyspace picks the encoding: a canonical decimal of 20 digits or less becomes an integer,
-/// unless it comes as `Text`.
+/// A string value to be stored. The keyspace picks the encoding: a canonical decimal of at most 20 characters becomes
+/// an integer, unless it is passed as `Text`.
 pub enum NewStr<'a> {
     Copy(&'a [u8]),
-    /// Kept without a copy when it is large.
+    /// Owned bytes, stored without a copy if they are large.
     Take(Bytes),
-    /// The same, and never an integer.
+    /// Owned bytes, stored without a copy if they are large, and never converted to an integer.
     Text(Bytes),
     Int(i64),
 }
 
-/// What becomes of a key's expiry when its value is replaced.
+/// What happens to a key's expiry when its value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     None,
@@ -35,15 +35,15 @@ pub enum Expiry {
     AtMs(u64),
 }
 
-/// The key holds a value of another type than the command works on.
+/// Error: the key holds a different type than the command expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrongType;
 
-/// A value as it is stored.
+/// A borrowed value of any type in its stored encoding.
 #[derive(Clone, Copy)]
 pub enum ValueRef<'a> {
     Str(StrRef<'a>),
-    /// A small collection; its type knows what the bytes mean.
+    /// A small collection as packed bytes, whose format depends on the type.
     Packed(Kind, &'a [u8]),
     Object(&'a Object),
 }
@@ -61,19 +61,20 @@ pub enum NewCollection<'a> {
     Object(Box<Object>),
 }
 
-/// A collection as it is stored.
+/// A borrowed collection in its stored encoding.
 pub enum Held<'a, T> {
     Packed(&'a [u8]),
     Full(&'a T),
 }
 
-/// The same, to be changed: a packed one by [`KeyView::set_packed`](super::KeyView::set_packed) with its bytes as they then are.
+/// A collection borrowed for writing. To change a packed one, pass the new bytes to
+/// [`KeyView::set_packed`](super::KeyView::set_packed).
 pub enum HeldMut<'a, T> {
     Packed(&'a [u8]),
     Full(&'a mut T),
 }
 
-/// A value outside of any key, for moves and copies.
+/// An owned value that is not stored under a key, used for moves and copies.
 #[derive(Clone, Debug)]
 pub enum Value {
     Int(i64),
@@ -83,7 +84,7 @@ pub enum Value {
 }
 
 impl PartialEq for Value {
-    /// Whether both are stored alike; objects are not compared, each is its own.
+    /// Compares encodings and contents. Objects are compared by identity.
     fn eq(&self, other: &Value) -> bool {
         match (self, other) {
             (Value::Int(a), Value::Int(b)) => a == b,
@@ -106,24 +107,24 @@ impl Value {
     }
 }
 
-/// A key's value with what belongs to the key.
+/// An owned value together with its key's expiry and encoding hint.
 #[derive(Clone, Debug)]
 pub struct Taken {
     pub value: Value,
-    /// The encoding was `raw`, and stays so however short the string is.
+    /// Whether the encoding was `raw`, which is preserved even for a short string.
     pub raw: bool,
     pub expire_at_ms: Option<u64>,
 }
 
-/// What OBJECT, MEMORY USAGE and DEBUG OBJECT tell of a key.
+/// The key metadata that OBJECT, MEMORY USAGE and DEBUG OBJECT report.
 #[derive(Clone, Copy, Debug)]
 pub struct Meta {
     pub kind: Kind,
-    /// Redis's name: `int`, `embstr`, `raw`.
+    /// Redis's encoding name, such as `int`, `embstr` or `raw`.
     pub encoding: &'static str,
     pub idle_ms: u64,
-    /// The LFU counter, decayed to now.
+    /// The LFU counter after decay.
     pub frequency: u8,
-    /// Bytes the entry takes: its allocations and its table slot.
+    /// The entry's memory in bytes: its allocations and its table slot.
     pub bytes: usize,
 }

@@ -1,38 +1,41 @@
-//! One level of an extendible-hash directory: from the next bits of a position to the child that covers it.
+//! One level of a `Dict`'s extendible-hashing directory, which maps the next bits of a position to the child that
+//! covers it.
 //!
-//! A directory of `bits` bits has a slot for each value of those bits. A child that has fewer bits in common than the directory tells apart covers
-//! several neighbouring slots and stands in the first of them; the others are empty. So the owner of a slot is found by clearing low bits
-//! of its index until a child stands there: one or two steps, nearly always in one cache line.
+//! A directory with `bits` bits has one slot per value of those bits. A child whose depth is less than the directory
+//! resolves covers several adjacent slots. It is stored in the first, and the others are empty. A slot's owner is found
+//! by clearing low bits of the index until a slot holds a child, which takes one or two steps, nearly always within one
+//! cache line.
 //!
 //! Invariants
-//! - the first slot holds a child
-//! - a child of depth `d` stands at a multiple of 2^(used + bits - d), and so many slots from there on have no other child
-//! - doubling and halving copy the slots of one directory and touch no child
-//! - children are shared between clones; whoever writes to a shared one gets a copy first
+//! - The first slot holds a child.
+//! - A child of depth `d` covers 2^(used + bits - d) slots, and is stored at a multiple of that number.
+//! - Doubling and halving copy the slots of one directory and touch no child.
+//! - Children are shared between clones, and copied on write.
 //!
-//! Knows positions and depths only.
+//! Knows only positions and depths.
 //!
-//! Separate from the keyspace's directory, which cannot share segments between clones: see [`crate::types::extendible`].
+//! Separate from the keyspace's directory, which cannot share segments between clones. See
+//! [`crate::types::extendible`].
 
 use std::sync::Arc;
 
 use crate::base::memory::is_sparse;
 use crate::types::extendible::directory_index;
 
-/// What stands in a directory.
+/// A child of a directory.
 pub trait LocalDepth {
-    /// Bits of the position that everything in here has in common.
+    /// Returns the number of leading position bits that all of the child's contents share.
     fn depth(&self) -> u8;
 }
 
 #[derive(Debug)]
 pub struct Directory<T> {
     slots: Vec<Option<Arc<T>>>,
-    /// Slots that hold a child.
+    /// Number of slots that hold a child.
     children: u32,
-    /// Bits of the position that come before those told apart here.
+    /// Number of position bits consumed by the levels above.
     used: u8,
-    /// Bits told apart here.
+    /// Number of position bits that this level resolves.
     bits: u8,
 }
 
@@ -57,13 +60,13 @@ impl<T: LocalDepth> Directory<T> {
         self.bits
     }
 
-    /// Bits of the position that are told apart down to here.
+    /// Returns the number of position bits resolved by this level and those above it.
     #[inline]
     pub fn reach(&self) -> u8 {
         self.used + self.bits
     }
 
-    /// How many children there are.
+    /// Returns the number of children.
     #[inline]
     pub fn len(&self) -> usize {
         self.children as usize
@@ -78,7 +81,7 @@ impl<T: LocalDepth> Directory<T> {
         directory_index(position, self.used, self.bits)
     }
 
-    /// The slot in which the child that covers the position stands.
+    /// Returns the slot that stores the child covering `position`.
     #[inline]
     fn owner(&self, position: u64) -> usize {
         let mut index = self.index(position);
@@ -88,7 +91,7 @@ impl<T: LocalDepth> Directory<T> {
         index
     }
 
-    /// The child that covers the position.
+    /// Returns the child that covers `position`.
     #[inline]
     pub fn get(&self, position: u64) -> &T {
         match &self.slots[self.owner(position)] {
@@ -97,7 +100,7 @@ impl<T: LocalDepth> Directory<T> {
         }
     }
 
-    /// The same to write to; if a clone of this directory has it too, a copy takes its place first.
+    /// Returns the child that covers `position` for writing, copying it first if a clone shares it.
     #[inline]
     pub fn get_mut(&mut self, position: u64) -> &mut T
     where
@@ -110,14 +113,14 @@ impl<T: LocalDepth> Directory<T> {
         }
     }
 
-    /// The same, but `None` if a clone of this directory has it too.
+    /// Returns the child that covers `position` for writing, or `None` if a clone shares it.
     #[inline]
     pub fn unshared(&mut self, position: u64) -> Option<&mut T> {
         let owner = self.owner(position);
         self.slots[owner].as_mut().and_then(Arc::get_mut)
     }
 
-    /// Moves the child that covers the position if it stands alone in memory and no clone of this directory has it too; how many bytes.
+    /// Reallocates the child that covers `position` if it is unshared and on a sparse page. Returns the bytes moved.
     pub fn relocate(&mut self, position: u64) -> usize {
         if self.unshared(position).is_none_or(|child| !is_sparse(child)) {
             return 0;
@@ -145,13 +148,14 @@ impl<T: LocalDepth> Directory<T> {
         }
     }
 
-    /// The first slot of the upper half of what is covered at that depth around the position.
+    /// Returns the first slot in the upper half of the range of the given depth that contains `position`.
     fn upper_half(&self, position: u64, depth: u8) -> usize {
         let width = 1usize << (self.reach() - depth);
         (self.index(position) & !(width - 1)) + width / 2
     }
 
-    /// Gives the upper half of what the child at the position covers to another. `depth` is what the child had until now.
+    /// Assigns the upper half of the range of the child at `position` to `upper`. `depth` is the child's depth before
+    /// the split.
     pub fn split(&mut self, position: u64, depth: u8, upper: T) {
         if self.reach() == depth {
             self.double();
@@ -162,7 +166,7 @@ impl<T: LocalDepth> Directory<T> {
         self.children += 1;
     }
 
-    /// The child that the one of that depth at the position was once split from, or the other way round, if it is of the same depth still.
+    /// Returns the buddy of the child of the given depth at `position`, if the buddy has the same depth.
     pub fn sibling(&self, position: u64, depth: u8) -> Option<&T> {
         if depth == self.used {
             return None;
@@ -171,7 +175,8 @@ impl<T: LocalDepth> Directory<T> {
         (child.depth() == depth).then_some(child)
     }
 
-    /// Puts two siblings of that depth together: `join` moves the upper one's content to the lower one, and makes it one bit shallower.
+    /// Merges two siblings of the given depth. `join` must move the upper one's contents into the lower one and
+    /// decrement its depth.
     pub fn merge(&mut self, position: u64, depth: u8, join: impl FnOnce(&mut T, T))
     where
         T: Clone,
@@ -184,7 +189,8 @@ impl<T: LocalDepth> Directory<T> {
         }
     }
 
-    /// Cuts the upper half of the slots off as a directory of its own; both are one bit deeper then. Not for a directory of one slot.
+    /// Splits off the upper half of the slots as a new directory, making both one bit deeper. Requires at least two
+    /// slots.
     pub fn cut(&mut self) -> Self {
         let slots = self.slots.split_off(self.slots.len() / 2);
         self.slots.shrink_to_fit();
@@ -198,7 +204,7 @@ impl<T: LocalDepth> Directory<T> {
         upper
     }
 
-    /// The reverse of [`Self::cut`].
+    /// Reverses [`Self::split_off_upper`].
     pub fn join(&mut self, mut upper: Self) {
         while self.bits < upper.bits {
             self.double();
@@ -212,19 +218,19 @@ impl<T: LocalDepth> Directory<T> {
         self.bits += 1;
     }
 
-    /// Bytes of the slots.
+    /// Returns the size of the slot array in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Option<Arc<T>>>()
     }
 
-    /// The slots, for taking all apart.
+    /// Returns the slots, for teardown.
     pub fn into_slots(self) -> Vec<Option<Arc<T>>> {
         self.slots
     }
 }
 
-/// Frees some children from the end on. `free` is told of each one that nobody shares and answers what that cost and whether the child is now
-/// empty; a shared one costs 1. Returns what is left of the budget; nothing is left of the children if that is not 0.
+/// Frees children from the end. Calls `free` for each unshared child, which returns its cost and whether the child is
+/// now empty. A shared child costs 1. Returns the unused budget, which is non-zero only if no children remain.
 pub fn drop_from_end<T>(
     slots: &mut Vec<Option<Arc<T>>>,
     mut budget: usize,
@@ -252,7 +258,7 @@ pub enum Emptied {
 }
 
 impl<T> Directory<T> {
-    /// The slots, for [`drop_from_end`]; the directory is good for nothing else afterwards.
+    /// Returns the slots for [`drop_from_end`]. The directory is unusable afterwards.
     pub fn slots_mut(&mut self) -> &mut Vec<Option<Arc<T>>> {
         &mut self.slots
     }

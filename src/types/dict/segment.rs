@@ -1,27 +1,29 @@
-//! A segment of a `Dict`: the elements of one range of hashes, and the unit of splitting, merging, copy-on-write and scanning.
+//! A segment of a `Dict`: the elements of one range of hashes, and the unit of splitting, merging, copy-on-write and
+//! scanning.
 //!
-//! A look-up compares 16 fingerprints (a hash byte of each element) at a time, at most seven times, and then the tag in the element's pointer, so
-//! that it touches hardly any element but the right one.
+//! A lookup compares 16 fingerprints (one hash byte per element) at a time, at most seven times, and then checks the
+//! tag in the element's pointer, so it rarely dereferences a wrong element.
 //!
-//! A tag is the 16 bits of the hash from `depth` rounded down to a multiple of [`TAG_STEP`]: at least 9 of them are not yet consumed by the
-//! directory. They tell elements apart, and a split reads them instead of hashing the names; only where the depth passes a multiple
-//! of `TAG_STEP` the names are hashed for new tags.
+//! A tag is 16 bits of the hash, starting at `depth` rounded down to a multiple of [`TAG_STEP`], so at least 9 of them
+//! are not yet consumed by the directory. Tags distinguish elements, and a split reads them instead of hashing the
+//! names. Names are rehashed for new tags only when the depth crosses a multiple of `TAG_STEP`.
 //!
 //! Invariants
-//! - at most [`MAX_SEGMENT_LEN`] elements, except at [`MOST_DEPTH`](super::MOST_DEPTH)
-//! - `fingerprints[i]` is that of `elements[i]`; elements past the fingerprints (only at `MOST_DEPTH`) are found by looking at each
-//! - growing and shrinking touch no element; the room is at most a step and a half more than the elements take
+//! - A segment has at most [`MAX_SEGMENT_LEN`] elements, except at [`MAX_DEPTH`](super::MAX_DEPTH).
+//! - `fingerprints[i]` belongs to `elements[i]`. Elements beyond the fingerprints (only at `MAX_DEPTH`) are searched
+//!   linearly.
+//! - Growing and shrinking dereference no element. Spare capacity is at most one and a half growth steps.
 
 use super::Element;
 use super::directory::LocalDepth;
 use crate::base::memory;
 use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN, STEP, capacity_for, matches, should_shrink};
 
-/// Bits of a tag.
+/// Width of a tag.
 const TAG_BITS: u8 = 16;
-/// Depths between new tags.
+/// Tags are recomputed each time the depth crosses a multiple of this.
 const TAG_STEP: u8 = 8;
-/// Bits beyond the depth that a tag tells in any case.
+/// Number of hash bits beyond the segment's depth that a tag always contains.
 pub const FINER_BITS: u8 = TAG_BITS - TAG_STEP;
 
 #[derive(Debug)]
@@ -52,7 +54,7 @@ fn fingerprint(hash: u64) -> u8 {
     hash as u8
 }
 
-/// Bits of the hash that come before those in a tag.
+/// Returns the number of hash bits that precede the tag at this depth.
 #[inline]
 fn before_tag(depth: u8) -> u8 {
     depth & !(TAG_STEP - 1)
@@ -78,19 +80,19 @@ impl<E: Element> Segment<E> {
         &self.elements
     }
 
-    /// For changes that leave the name as it is.
+    /// Borrows an element mutably. The caller must not change its name.
     #[inline]
     pub fn element_mut(&mut self, index: usize) -> &mut E {
         &mut self.elements[index]
     }
 
-    /// Where the element of that name is.
+    /// Returns the index of the element with this name.
     #[inline]
     pub fn find(&self, hash: u64, name: &[u8]) -> Option<usize> {
         self.find_where(hash, |element| element.name() == name)
     }
 
-    /// Where the first element is that has the hash's fingerprint and tag and is the one meant.
+    /// Returns the index of the first element that matches the hash's fingerprint and tag and satisfies `is_meant`.
     #[inline]
     pub fn find_where(&self, hash: u64, is_meant: impl Fn(&E) -> bool) -> Option<usize> {
         let wanted = tag(hash, self.depth);
@@ -101,7 +103,7 @@ impl<E: Element> Segment<E> {
             let mut bits = matches(chunk, fingerprint(hash));
             while bits != 0 {
                 let index = number * STEP + bits.trailing_zeros() as usize;
-                // Fingerprints past the last element are left-overs.
+                // Fingerprints beyond the last element are stale.
                 if self.elements.get(index).is_some_and(is_it) {
                     return Some(index);
                 }
@@ -112,13 +114,13 @@ impl<E: Element> Segment<E> {
         Some(MAX_SEGMENT_LEN + past)
     }
 
-    /// Whether only a split makes room for another element.
+    /// Returns whether another element requires a split.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.len() >= MAX_SEGMENT_LEN
     }
 
-    /// Puts an element whose name is not there.
+    /// Appends an element whose name is absent.
     #[inline]
     pub fn push(&mut self, hash: u64, mut element: E) {
         element.set_tag(tag(hash, self.depth));
@@ -136,14 +138,14 @@ impl<E: Element> Segment<E> {
         self.elements.push(element);
     }
 
-    /// Another element of the same name. The one that was there.
+    /// Replaces an element with one of the same name, and returns the old one.
     pub fn replace(&mut self, index: usize, mut element: E) -> E {
         debug_assert!(self.elements[index].name() == element.name());
         element.set_tag(self.elements[index].tag());
         std::mem::replace(&mut self.elements[index], element)
     }
 
-    /// Takes an element out; the last one takes its place.
+    /// Removes an element, moving the last one into its place.
     pub fn swap_remove(&mut self, index: usize) -> E {
         let last = self.len() - 1;
         if index < MAX_SEGMENT_LEN {
@@ -157,7 +159,7 @@ impl<E: Element> Segment<E> {
         element
     }
 
-    /// Makes the array for so many elements, at least as many as there are.
+    /// Resizes the array to hold `len` elements, which must be at least the current number.
     #[cold]
     fn resize(&mut self, len: usize) {
         let capacity = capacity_for(len);
@@ -173,7 +175,7 @@ impl<E: Element> Segment<E> {
         }
     }
 
-    /// Tags for another depth.
+    /// Sets the depth, recomputing the tags if necessary.
     fn set_depth(&mut self, depth: u8) {
         let stale = before_tag(depth) != before_tag(self.depth);
         self.depth = depth;
@@ -185,7 +187,7 @@ impl<E: Element> Segment<E> {
         }
     }
 
-    /// Moves the elements whose next bit is set to a new segment; both are one bit deeper then.
+    /// Moves the elements whose next hash bit is set to a new segment, making both one bit deeper.
     pub fn split(&mut self) -> Self {
         debug_assert!(self.len() <= MAX_SEGMENT_LEN);
         let bit = 1 << (TAG_BITS - 1 - (self.depth - before_tag(self.depth)));
@@ -206,7 +208,7 @@ impl<E: Element> Segment<E> {
         upper
     }
 
-    /// Takes all elements of its sibling in; the result is one bit shallower. Together they are at most [`MAX_MERGED_LEN`].
+    /// Absorbs the sibling's elements and decrements the depth. The two must total at most [`MAX_MERGED_LEN`].
     pub fn merge(&mut self, mut other: Self) {
         debug_assert!(self.len() + other.len() <= MAX_MERGED_LEN && self.depth == other.depth);
         let depth = self.depth - 1;
@@ -217,20 +219,21 @@ impl<E: Element> Segment<E> {
         }
     }
 
-    /// The elements whose hashes have the first `depth` bits of a position; it lies in this segment, and `depth` is at most
-    /// [`FINER_BITS`] more than the segment's.
+    /// Iterates over the elements whose hashes share the first `depth` bits with `position`. The position must lie in
+    /// this segment, and `depth` may exceed the segment's by at most [`FINER_BITS`].
     pub fn within(&self, position: u64, depth: u8) -> impl Iterator<Item = &E> {
         let unread = TAG_BITS - (depth - before_tag(self.depth));
         let wanted = u32::from(tag(position, self.depth)) >> unread;
         self.elements.iter().filter(move |element| u32::from(element.tag()) >> unread == wanted)
     }
 
-    /// Moves the array if it stands alone in memory, and lets `each` move the elements; how many bytes.
+    /// Reallocates the array if it is on a sparse page, and calls `each` to relocate the elements. Returns the bytes
+    /// moved.
     pub fn relocate(&mut self, each: impl FnMut(&mut E) -> usize) -> usize {
         memory::relocate(&mut self.elements) + self.elements.iter_mut().map(each).sum::<usize>()
     }
 
-    /// Frees some elements from the end on and tells how many.
+    /// Frees up to `budget` elements from the end, and returns how many it freed.
     pub fn drop_some(&mut self, budget: usize) -> usize {
         let freed = budget.min(self.len());
         self.elements.truncate(self.len() - freed);

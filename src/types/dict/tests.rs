@@ -1,4 +1,4 @@
-//! The table against a map of the standard library, with hashes good and bad.
+//! Model tests of `Dict` against a standard collection, with both good and degenerate hashes.
 
 use super::*;
 use crate::types::member::Member;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// An element whose hash is its name's as a number: so tests choose where elements stand.
+/// An element whose hash is its name read as a number, so that tests control its position.
 #[derive(Clone, Debug)]
 struct Placed(Member);
 
@@ -55,7 +55,7 @@ fn filled(count: usize) -> Dict<Member> {
     dict
 }
 
-/// What the heads of the modules promise.
+/// Asserts the invariants listed in the module documentation.
 fn check<E: Element>(dict: &Dict<E>) {
     let mut elements = 0;
     let mut segments = 0;
@@ -104,7 +104,7 @@ fn grows_and_shrinks() {
     assert_eq!((dict.len(), dict.segments, dict.nodes.len()), (0, 1, 1));
 }
 
-/// Hashes that agree in all bits that the directory tells apart, or in most.
+/// Uses hashes that agree in all or most of the bits that the directory resolves.
 #[test]
 fn bad_hashes_only_cost_time() {
     let mut dict = Dict::new();
@@ -214,7 +214,7 @@ fn random_is_fair() {
         *picked.entry(member.name().to_vec()).or_default() += 1;
     }
     assert_eq!(picked.len(), COUNT);
-    // 400 in the mean with a deviation of 20: five of them.
+    // The mean is 400 with a standard deviation of 20. Allow about five deviations.
     let (least, most) = (picked.values().min(), picked.values().max());
     assert!(least >= Some(&290) && most <= Some(&510), "{least:?} {most:?}");
 }
@@ -233,7 +233,7 @@ fn random_takes_everything() {
     assert_eq!(taken.len(), 5000);
 }
 
-/// A walk by a count returns about so many at a time, each once.
+/// A scan returns about `count` elements per call, and each element once.
 #[test]
 fn scans_in_small_steps() {
     let dict = filled(20_000);
@@ -259,7 +259,7 @@ fn scans_in_small_steps() {
     }
 }
 
-/// How many elements are alive, to see that each is dropped once.
+/// Counts live elements to check that each is dropped exactly once.
 #[test]
 fn frees_everything() {
     static ALIVE: AtomicUsize = AtomicUsize::new(0);
@@ -320,7 +320,7 @@ enum Step {
     Scan,
 }
 
-/// Hashes of few leading bits, so that some segments go deep, with bits below that tell them apart.
+/// Generates hashes with few distinct prefixes, so that some segments become deep. Lower bits keep them distinct.
 fn hashes() -> impl Strategy<Value = u64> {
     prop_oneof![
         (0..4000u64).prop_map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
@@ -342,11 +342,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..3000)
 }
 
-/// A walk that goes on while the table changes.
+/// A scan in progress while the table changes.
 #[derive(Default)]
 struct Walk {
     cursor: u64,
-    /// There since the walk began.
+    /// Elements that have existed since the scan began.
     expected: HashSet<u64>,
     seen: HashSet<u64>,
 }

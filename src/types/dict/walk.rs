@@ -1,27 +1,28 @@
 //! Iteration in hash order, scanning by cursor, and random sampling.
 //!
-//! A cursor is the first bits of the position to go on from, so a walk needs no memory of its own and splits and merges between calls
-//! change nothing: an element has one position, and every position is passed at least once.
+//! A cursor is the leading bits of the position to resume from, so a scan is stateless and unaffected by splits and
+//! merges between calls. An element has a fixed position, and every position is passed at least once.
 
 use super::{Dict, Element, FINER_BITS, LocalDepth, MOST_DEPTH, Node, Segment};
 use crate::base::memory::Moves;
 
-/// Bits of a position that a cursor has.
+/// Number of position bits in a cursor.
 const CURSOR_BITS: u32 = (MOST_DEPTH + FINER_BITS) as u32;
-/// Parts of segments that a call passes for each element that it was asked for, for where they are empty.
+/// Maximum segment parts that a call examines per requested element, which bounds the work on empty parts.
 const PARTS_PER_ELEMENT: usize = 10;
-/// Segments that are looked at for a random element before any is taken. Each is refused with a chance of a third.
+/// Maximum attempts of rejection sampling before any non-empty segment is accepted. Each attempt fails with probability
+/// 1/3.
 const MOST_TRIES: usize = 64;
 
 impl<E: Element> Dict<E> {
-    /// All elements, in the order of their hashes as far as segments go.
+    /// Iterates over all elements. Segments are in hash order, but elements within a segment are not.
     pub fn iter(&self) -> impl Iterator<Item = &E> {
         self.nodes.iter().flat_map(|node| node.segments.iter()).flat_map(Segment::elements)
     }
 
-    /// Visits some `count` elements from the cursor on, and tells where to go on; 0 is the start, and as an answer the end. What is there
-    /// from the start of a walk to its end is visited at least once; twice only if the
-    /// table shrinks meanwhile.
+    /// Visits about `count` elements from `cursor`, and returns the next cursor. 0 starts a scan, and a result of 0
+    /// ends it. An element that exists throughout the scan is visited at least once, and twice only if the table
+    /// shrinks meanwhile.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&E)) -> u64 {
         if cursor >> CURSOR_BITS != 0 {
             return 0;
@@ -32,7 +33,7 @@ impl<E: Element> Dict<E> {
         loop {
             let segment = self.segment(position);
             let finest = segment.depth() + FINER_BITS;
-            // No coarser than where the cursor stands: what comes before it was visited.
+            // Use a range no coarser than the cursor's alignment, because earlier positions were already visited.
             let aligned = (u64::BITS - position.trailing_zeros()) as u8;
             let depth = aligned.clamp(segment.depth() + finer_bits(segment.len(), left), finest);
             let mut visited = 0;
@@ -52,8 +53,8 @@ impl<E: Element> Dict<E> {
         }
     }
 
-    /// Moves what stands alone in memory of the segment at a position; `each` moves an element, if it should, and tells how many bytes that were. What
-    /// clones have too stays where it is. Returns the position to go on from; 0 is the start, and as an answer the end.
+    /// Defragments the segment at `position`. `each` relocates one element if needed and returns the bytes moved.
+    /// Memory shared with clones is not moved. Returns the next position: 0 starts a pass, and a result of 0 ends it.
     pub fn relocate(&mut self, position: u64, moves: &mut Moves, each: impl FnMut(&mut E) -> usize) -> u64 {
         let mut depth = self.nodes.get(position).depth();
         if let Some(Node { segments }) = self.nodes.unshared(position) {
@@ -68,23 +69,23 @@ impl<E: Element> Dict<E> {
         end_of(position, depth).unwrap_or(0)
     }
 
-    /// An element by chance, each with nearly the same; `random` gives 64 random bits at a time.
+    /// Returns a nearly uniform random element. `random` returns 64 random bits per call.
     pub fn random(&self, random: impl FnMut() -> u64) -> Option<&E> {
         let (position, index) = self.pick(random)?;
         Some(&self.segment(position).elements()[index])
     }
 
-    /// Takes an element out by chance.
+    /// Removes and returns a random element.
     pub fn take_random(&mut self, random: impl FnMut() -> u64) -> Option<E> {
         let (position, index) = self.pick(random)?;
         Some(self.remove_at(position, index))
     }
 
-    /// A random element's segment and place there.
+    /// Returns a position in a random element's segment, and the element's index there.
     ///
-    /// A random position finds a segment with a chance of 1 / 2^depth; it is then accepted with a chance proportional to the elements it
-    /// has beside those it would have if all were spread evenly. So each element has the same chance, but for those in a segment
-    /// half again as dense as the mean, which does not get more than that.
+    /// A random position hits a segment with probability 1 / 2^depth. The segment is then accepted with a probability
+    /// proportional to its density relative to an even spread. All elements are thus equally likely, except that
+    /// acceptance is capped for segments more than 1.5 times as dense as the mean.
     fn pick(&self, mut random: impl FnMut() -> u64) -> Option<(u64, usize)> {
         if self.is_empty() {
             return None;
@@ -109,17 +110,17 @@ impl<E: Element> Dict<E> {
     }
 }
 
-/// A number below the bound for a random one.
+/// Maps a random number to `0..bound`.
 fn below(random: u64, bound: usize) -> u64 {
     ((u128::from(random) * bound as u128) >> 64) as u64
 }
 
-/// By how many bits a segment is divided so that a part has some `wanted` elements.
+/// Returns the number of extra bits that divide a segment into parts of about `wanted` elements.
 fn finer_bits(len: usize, wanted: usize) -> u8 {
     (0..FINER_BITS).find(|bits| len >> bits <= wanted).unwrap_or(FINER_BITS)
 }
 
-/// The position after all that share the first `depth` bits of one; `None` after the last.
+/// Returns the first position after the range that shares `depth` leading bits with `position`, or `None` at the end.
 fn end_of(position: u64, depth: u8) -> Option<u64> {
     let span = 1u64.checked_shl(u64::BITS - u32::from(depth))?;
     (position & !(span - 1)).checked_add(span)

@@ -1,23 +1,24 @@
-//! What GEOSEARCH looks at: a circle or a box, the cells that cover it, and whether a place is in it.
+//! GEOSEARCH areas: a circle or a box, the cells that cover it, and the test of whether a point is inside.
 //!
-//! The search takes cells about as large as the figure: that of the centre and its eight neighbours, without those that the figure
-//! does not reach.
+//! A search uses cells about as large as the shape: the centre's cell and its eight neighbours, minus any that the
+//! shape does not reach.
 
 use std::ops::Range;
 
 use super::{Borders, Cell, EARTH_RADIUS_M, MAX_LATITUDE, MIN_LATITUDE, MOST_STEPS, Point, Radians};
 
-/// Half the circumference of the earth in the projection: the figure of one cell.
+/// Half the earth's circumference in the Mercator projection: the radius at which one cell covers everything.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
-/// Cells become narrower towards the poles: beyond these latitudes one, or two, steps fewer.
+/// Cells narrow towards the poles, so a search uses one step fewer beyond each of these two latitudes.
 const NARROW_LATITUDE: f64 = 66.0;
 const NARROWER_LATITUDE: f64 = 80.0;
-/// Neighbours are left out only from so many steps on: with fewer they may be the same cell.
+/// Minimum steps for excluding neighbours. With fewer steps, different neighbours can be the same cell.
 const MIN_STEPS_TO_LEAVE_OUT: u32 = 2;
-/// A cell and its neighbours as (east, north), in the order in which Redis searches, which is that of unsorted replies.
+/// A cell and its neighbours as (east, north) offsets, in Redis's search order, which determines the order of unsorted
+/// replies.
 const NEIGHBOURHOOD: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
-/// More than distances are rounded by, in metres and as a share.
+/// A margin above the rounding error of distances, applied both in metres and as a fraction.
 const LATITUDE_SLACK: f64 = 1e-3;
 
 /// A unit of length.
@@ -30,7 +31,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// `m`, `km`, `ft` or `mi`, in any case.
+    /// Parses `m`, `km`, `ft` or `mi`, ignoring case.
     pub fn parse(text: &[u8]) -> Option<Self> {
         [(&b"m"[..], Self::Metres), (b"km", Self::Kilometres), (b"ft", Self::Feet), (b"mi", Self::Miles)]
             .into_iter()
@@ -48,7 +49,7 @@ impl Unit {
     }
 }
 
-/// What is searched around a point. Lengths are in a unit of the caller's.
+/// The search area around a centre point. Lengths are in the caller's unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Figure {
     Circle { radius: f64 },
@@ -56,12 +57,13 @@ pub enum Figure {
 }
 
 impl Figure {
-    /// The distance from the centre in metres if the place is within the figure, its border included.
+    /// Returns the distance from the centre in metres if `place` is inside the shape or on its edge.
     pub fn distance_within(self, unit: Unit, centre: Point, place: Point) -> Option<f64> {
         let metres = unit.metres();
         match self {
             Self::Circle { radius } => {
-                // Most of what is not within is too far to the north or south already, by more than a distance can be off.
+                // Fast path: most points outside the circle are too far north or south, even allowing for rounding
+                // errors.
                 let far = radius * metres * (1.0 + LATITUDE_SLACK) + LATITUDE_SLACK;
                 if place.latitude_distance_m(centre) > far {
                     return None;
@@ -72,14 +74,14 @@ impl Figure {
                 if place.latitude_distance_m(centre) > height * metres / 2.0 {
                     return None;
                 }
-                // Along the latitude of the place, not of the centre.
+                // Measured at the latitude of the point, not of the centre.
                 let across = place.distance_m(Point { longitude: centre.longitude, ..place });
                 (across <= width * metres / 2.0).then(|| centre.distance_m(place))
             }
         }
     }
 
-    /// The ranges of scores that have all places within the figure, and others.
+    /// Returns score ranges that contain all points in the shape, and possibly others.
     pub fn cells(self, unit: Unit, centre: Point) -> Cells {
         let metres = unit.metres();
         let (half_width, half_height, reach) = match self {
@@ -100,7 +102,8 @@ impl Figure {
     }
 }
 
-/// The degrees between which the figure lies. The longitudes are those at its side next to the pole, where it is widest.
+/// Returns the shape's bounding box in degrees. Longitudes are taken at the edge nearest the pole, where the box is
+/// widest.
 fn bounds(centre: Point, half_width_m: f64, half_height_m: f64) -> Borders {
     let Point { longitude, latitude } = centre;
     let height = (half_height_m / EARTH_RADIUS_M).to_degrees_as_c();
@@ -109,7 +112,7 @@ fn bounds(centre: Point, half_width_m: f64, half_height_m: f64) -> Borders {
     Borders { longitude: (longitude - width, longitude + width), latitude: (latitude - height, latitude + height) }
 }
 
-/// Bits of each coordinate with which cells are about as large as the figure.
+/// Returns the bits per coordinate at which cells are about as large as the shape.
 fn steps_for(reach_m: f64, latitude: f64) -> u32 {
     if reach_m == 0.0 {
         return MOST_STEPS;
@@ -119,7 +122,7 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
         reach *= 2.0;
         steps += 1;
     }
-    // Two less, so that the figure is within the neighbourhood in most cases.
+    // Use two steps fewer, so that the neighbouring cells usually cover the shape.
     steps -= 2;
     if latitude.abs() > NARROW_LATITUDE {
         steps -= 1;
@@ -130,8 +133,8 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
     steps.clamp(1, MOST_STEPS as i32) as u32
 }
 
-/// Whether the figure ends before the neighbours in each direction do. The eastern and northern ones count by their upper borders, as do,
-/// in Redis, the others by their lower ones.
+/// Returns whether the neighbours of `cell` extend beyond `bounds` in every direction. As in Redis, it uses the upper
+/// edges of the eastern and northern neighbours and the lower edges of the others.
 fn neighbours_reach(cell: Cell, bounds: &Borders) -> bool {
     let borders = |east, north| cell.neighbour(east, north).borders();
     borders(0, 1).latitude.1 >= bounds.latitude.1
@@ -140,12 +143,12 @@ fn neighbours_reach(cell: Cell, bounds: &Borders) -> bool {
         && borders(-1, 0).longitude.0 <= bounds.longitude.0
 }
 
-/// The ranges of scores to look at, in order; see [`Figure::cells`].
+/// An iterator over the score ranges to search. See [`GeoShape::cells`].
 #[derive(Clone, Debug)]
 pub struct Cells {
     cells: [Option<Cell>; NEIGHBOURHOOD.len()],
     at: usize,
-    /// Place of the last one that was not left out, other than the first.
+    /// Index of the last cell returned. 0 disables the duplicate check.
     last: usize,
 }
 
@@ -167,8 +170,8 @@ impl Cells {
 impl Iterator for Cells {
     type Item = Range<f64>;
 
-    /// The next range; the upper end does not belong to it. Cells that are the same as the one before are passed over, though not
-    /// after the first, as in Redis: huge figures may find places twice.
+    /// Returns the next half-open range. A cell equal to the previous one is skipped, unless the previous one is the
+    /// centre. As in Redis, a huge shape can therefore find a point twice.
     fn next(&mut self) -> Option<Range<f64>> {
         while let Some(cell) = self.cells.get(self.at) {
             let at = self.at;

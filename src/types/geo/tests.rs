@@ -1,4 +1,4 @@
-//! Known answers of redis-server 7.0, and properties that hold for all coordinates.
+//! Geo tests: known results from redis-server 7.0, and properties that hold for all coordinates.
 
 use proptest::prelude::*;
 
@@ -53,7 +53,7 @@ proptest! {
     fn a_place_is_within_its_cell(point in point(), steps in 1..=MOST_STEPS) {
         let cell = Cell::of(point, steps, (MIN_LATITUDE, MAX_LATITUDE));
         let borders = cell.borders();
-        // A border is rounded, so a place right at one may be beyond it by as much.
+        // Cell edges are rounded, so a point on an edge may lie slightly outside.
         let near = 1e-9;
         prop_assert!((borders.longitude.0 - near..=borders.longitude.1 + near).contains(&point.longitude));
         prop_assert!((borders.latitude.0 - near..=borders.latitude.1 + near).contains(&point.latitude));

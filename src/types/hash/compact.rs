@@ -1,36 +1,36 @@
-//! The compact form of a hash: field, value, field, value, ... in a packed run.
+//! The compact encoding of a hash: alternating fields and values in a packed run.
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |---|---|
-//! | 0 | the head: bit 0 says that expiries are kept, the others count the fields up to [`COUNTED`], which stands for that many or more |
-//! | 1 .. 9 | if expiries are kept: the earliest, little endian, or [`NEVER`] |
-//! | then | the run; if expiries are kept each value is followed by one, an integer, 0 for a field without |
+//! | 0 | header: bit 0 is set if expiries are stored; the rest is the field count, saturating at [`MAX_HEADER_COUNT`] |
+//! | 1 .. 9 | only if expiries are stored: the earliest expiry, little endian, or [`NEVER`] |
+//! | rest | the run; if expiries are stored, an integer expiry (0 for none) follows each value |
 //!
 //! Invariants
-//! - a field is there once; fields are in the order in which they were added
-//! - the count and the earliest expiry are exact
-//! - once expiries are kept they stay so, as Redis's `listpackex` does
+//! - Each field appears once, and fields are in insertion order.
+//! - The count and the earliest expiry are exact.
+//! - Once a hash stores expiries it keeps doing so, like Redis's `listpackex`.
 //!
-//! Reads take the bytes where they are. Writes change a copy, which the caller keeps as the new value; one copy serves all fields of a
-//! command. A value without fields is [`EMPTY`]: a start to build on, never kept. When a hash leaves this form is decided where it is changed, in
-//! `commands/hash/draft.rs`.
+//! Reads work in place. Writes modify a copy that the caller stores as the new value, and one copy serves all fields of
+//! a command. [`EMPTY`] is the starting point for a new hash and is never stored. `commands/hash/draft.rs` decides when
+//! to convert to the full encoding.
 
 use super::{Prior, Ttl, is_live, kept_expiry};
 use crate::types::packed::{self, Item};
 
-/// No fields.
+/// A hash without fields.
 pub const EMPTY: &[u8] = &[0];
 
 const EXPIRING: u8 = 1;
 const COUNT_SHIFT: u32 = 1;
-/// The most that the head counts; from there on the run is counted.
+/// The largest count that the header stores. At this value, the length is found by scanning the run.
 const COUNTED: usize = 127;
 const HEAD_BYTES: usize = 1;
 const EARLIEST_BYTES: usize = 8;
 const NEVER: u64 = u64::MAX;
 const NO_EXPIRY: Item<'static> = Item::Int(0);
 
-/// A field as it stands, expired or not.
+/// A stored field, which may have expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field<'a> {
     pub name: Item<'a>,
@@ -44,7 +44,7 @@ impl Field<'_> {
     }
 }
 
-/// Whether expiries are kept: `listpackex` rather than `listpack` for OBJECT ENCODING.
+/// Returns whether the hash stores expiries, in which case OBJECT ENCODING reports `listpackex` instead of `listpack`.
 #[inline]
 pub fn keeps_expiries(bytes: &[u8]) -> bool {
     bytes[0] & EXPIRING != 0
@@ -55,7 +55,7 @@ fn run_at(bytes: &[u8]) -> usize {
     if keeps_expiries(bytes) { HEAD_BYTES + EARLIEST_BYTES } else { HEAD_BYTES }
 }
 
-/// Number of fields, with those that have expired and are still there.
+/// Returns the number of fields, including expired ones that have not been removed.
 pub fn len(bytes: &[u8]) -> usize {
     match usize::from(bytes[0] >> COUNT_SHIFT) {
         COUNTED => fields(bytes).count(),
@@ -67,7 +67,7 @@ fn set_len(bytes: &mut [u8], len: usize) {
     bytes[0] = bytes[0] & EXPIRING | (len.min(COUNTED) as u8) << COUNT_SHIFT;
 }
 
-/// When the first field expires; in the past if one has expired and is still there.
+/// Returns the earliest field expiry, which is in the past if an expired field has not been removed.
 pub fn earliest_expiry(bytes: &[u8]) -> Option<u64> {
     if !keeps_expiries(bytes) {
         return None;
@@ -81,7 +81,7 @@ fn set_earliest(bytes: &mut [u8], earliest: Option<u64>) {
     bytes[HEAD_BYTES..HEAD_BYTES + EARLIEST_BYTES].copy_from_slice(&earliest);
 }
 
-/// The element of a run at an offset, and where it ends.
+/// Returns the element at offset `at` and its end offset.
 #[inline]
 fn element(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     match packed::first(&bytes[at..]) {
@@ -101,7 +101,7 @@ fn expiry_item(expire_at_ms: Option<u64>) -> Item<'static> {
     expire_at_ms.map_or(NO_EXPIRY, |at_ms| Item::Int(at_ms as i64))
 }
 
-/// All fields, expired or not.
+/// An iterator over all fields, including expired ones.
 #[derive(Clone, Debug)]
 pub struct Fields<'a> {
     bytes: &'a [u8],
@@ -133,7 +133,7 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
-/// Where a field is.
+/// The byte offsets of a field's parts.
 #[derive(Clone, Copy)]
 struct Spot {
     start: usize,
@@ -149,7 +149,7 @@ impl Spot {
     }
 }
 
-/// Fields often differ in their last byte, which is compared before the rest.
+/// Compares two items, last byte first, because field names often differ there.
 #[inline]
 fn is_same(a: Item<'_>, b: Item<'_>) -> bool {
     match (a, b) {
@@ -174,7 +174,7 @@ fn find(bytes: &[u8], field: &[u8]) -> Option<Spot> {
     None
 }
 
-/// The value of a field that has not expired.
+/// Returns the field's value if it exists and has not expired.
 #[inline]
 pub fn get<'a>(bytes: &'a [u8], field: &[u8], now_ms: u64) -> Option<Item<'a>> {
     let spot = find(bytes, field)?;
@@ -185,12 +185,12 @@ pub fn contains(bytes: &[u8], field: &[u8], now_ms: u64) -> bool {
     prior(bytes, field).is_some_and(|prior| prior.is_live(now_ms))
 }
 
-/// What is known of a field, expired or not. `None` if it is not there.
+/// Returns the field's state even if it has expired, or `None` if it is absent.
 pub fn prior(bytes: &[u8], field: &[u8]) -> Option<Prior> {
     find(bytes, field).map(|spot| spot.prior(bytes))
 }
 
-/// A field by chance among those that have not expired. `random` is 64 random bits.
+/// Returns a random unexpired field. `random` is 64 random bits.
 pub fn random(bytes: &[u8], random: u64, now_ms: u64) -> Option<Field<'_>> {
     let pick = |among: usize| ((u128::from(random) * among as u128) >> 64) as usize;
     let live = || fields(bytes).filter(|field| field.is_live(now_ms));
@@ -200,7 +200,8 @@ pub fn random(bytes: &[u8], random: u64, now_ms: u64) -> Option<Field<'_>> {
     live().nth(pick(live().count()))
 }
 
-/// Sets a field; tells what it was, `None` if it is new. An expired field counts as there, as in Redis.
+/// Sets a field, and returns its previous state or `None` if it is new. As in Redis, an expired field counts as
+/// existing.
 pub fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<Prior> {
     let Some(spot) = find(bytes, field) else {
         push(bytes, field, value, None);
@@ -215,14 +216,14 @@ pub fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<
     Some(prior)
 }
 
-/// Adds a field that is not there: the way to load many.
+/// Appends a field that is absent. Use this for bulk loading.
 pub fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms: Option<u64>) {
     let expire_at_ms = kept_expiry(expire_at_ms);
     if expire_at_ms.is_some() {
         keep_expiries(bytes);
         note_expiry(bytes, expire_at_ms);
     }
-    // A count that the head does not tell need not be exact here.
+    // A saturated count stays saturated, so the exact length is not needed.
     let known = usize::from(bytes[0] >> COUNT_SHIFT);
     set_len(bytes, known + 1);
     packed::push(bytes, field);
@@ -232,7 +233,7 @@ pub fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms: Optio
     }
 }
 
-/// Takes a field out; tells what it was.
+/// Removes a field and returns its previous state.
 pub fn delete(bytes: &mut Vec<u8>, field: &[u8]) -> Option<Prior> {
     let spot = find(bytes, field)?;
     let (prior, len) = (spot.prior(bytes), len(bytes));
@@ -242,7 +243,7 @@ pub fn delete(bytes: &mut Vec<u8>, field: &[u8]) -> Option<Prior> {
     Some(prior)
 }
 
-/// Gives a field an expiry, or takes it away; tells what the field was, `None` if it is not there.
+/// Sets or clears a field's expiry. Returns its previous state, or `None` if it is absent.
 pub fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option<u64>) -> Option<Prior> {
     let expire_at_ms = kept_expiry(expire_at_ms);
     let before = prior(bytes, field)?;
@@ -257,7 +258,7 @@ pub fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option<u64>) 
     Some(before)
 }
 
-/// Takes out the fields that have expired, each shown to `removed` before; tells how many.
+/// Removes all expired fields, calling `removed` for each first. Returns how many it removed.
 pub fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(Item<'_>)) -> usize {
     if is_live(earliest_expiry(bytes), now_ms) {
         return 0;
@@ -283,10 +284,10 @@ pub fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(Item<'_>
     gone
 }
 
-/// Puts one element in the place of another.
+/// Replaces the element at `start..end` with `item`.
 fn put(bytes: &mut Vec<u8>, start: usize, end: usize, item: Item<'_>) {
     let (old, new, before) = (end - start, item.encoded_len(), bytes.len());
-    // It is encoded behind the run, and moved to where the run will end first if the run grows over it.
+    // Encode the item after the run. If the run will grow, first move the item past the run's new end.
     packed::push_item(bytes, item);
     let mut from = before;
     if new > old {
@@ -299,7 +300,7 @@ fn put(bytes: &mut Vec<u8>, start: usize, end: usize, item: Item<'_>) {
     bytes.truncate(before + new - old);
 }
 
-/// Goes over to the form that keeps expiries.
+/// Converts the hash to the layout that stores expiries.
 fn keep_expiries(bytes: &mut Vec<u8>) {
     if keeps_expiries(bytes) {
         return;
@@ -325,7 +326,7 @@ fn note_expiry(bytes: &mut [u8], expire_at_ms: Option<u64>) {
     }
 }
 
-/// After a field no longer has the expiry that it had.
+/// Updates the earliest expiry after a field's previous expiry was removed or replaced.
 fn lose_expiry(bytes: &mut [u8], prior: Prior) {
     if prior.expire_at_ms.is_some() && prior.expire_at_ms == earliest_expiry(bytes) {
         find_earliest(bytes);

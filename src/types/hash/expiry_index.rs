@@ -1,33 +1,35 @@
-//! When the fields of a large hash expire, earliest first: a B+ tree of expiry and field hash.
+//! The expiry index of a large hash: a B+ tree of (expiry, field hash), earliest first.
 //!
 //! Guarantees
-//! - adding, removing and finding the first touch one node a level, of at most [`LEAF_EXPIRIES`] expiries or [`INNER_CHILDREN`] children
-//! - a clone costs one pointer; each side copies the nodes that it then writes to
+//! - Inserting, removing and finding the first deadline touch one node per level. A node has at most [`LEAF_EXPIRIES`]
+//!   expiries or [`INNER_CHILDREN`] children.
+//! - A clone costs one pointer. Afterwards each side copies the nodes that it writes to.
 //!
 //! Invariants
-//! - all leaves are equally deep; no node but a lone root leaf is empty
-//! - a child's `least` is at most what is below it, and at least what is below the children before it
+//! - All leaves have the same depth. No node is empty, except a root that is a leaf.
+//! - A child's `least` is a lower bound for its subtree and an upper bound for the preceding children.
 //!
-//! Two expiries may be equal, if two hashes are, and either stands for both then; one of them may not be found by `remove` when a node ends
-//! between them. So whoever takes a deadline must look whether a field has that expiry. Knows nothing of the fields.
+//! Two deadlines can be equal if their field hashes collide. Either then stands for both, and `remove` may miss one if
+//! they are in different nodes. The caller must therefore check that a field really has a deadline's expiry. Knows
+//! nothing about the fields.
 //!
-//! Separate from the streams' two-level map, which has keys of the same size: expiries arrive in any order, and there a split in the middle shifts the list of
-//! all leaves.
+//! Separate from the streams' two-level map, although the keys have the same size. Expiries arrive in any order, and in
+//! that map a split in the middle shifts the whole list of leaves.
 
 use std::sync::Arc;
 
-/// 2 KiB.
+/// Maximum deadlines per leaf: 2 KiB.
 const LEAF_EXPIRIES: usize = if cfg!(test) { 8 } else { 128 };
-/// 1.5 KiB.
+/// Maximum children per inner node: 1.5 KiB.
 const INNER_CHILDREN: usize = if cfg!(test) { 6 } else { 64 };
-/// A node begins with room for that many.
+/// Initial capacity of a node.
 const FEW: usize = 4;
 
-/// When a field expires, and which.
+/// The expiry time of one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline {
     pub at_ms: u64,
-    /// The hash of its name.
+    /// The hash of the field's name.
     pub hash: u64,
 }
 
@@ -70,7 +72,7 @@ impl ExpiryIndex {
         }
     }
 
-    /// How many deadlines are before `at_ms`. Visits each leaf that has some.
+    /// Counts the deadlines before `at_ms`, visiting every leaf that contains one.
     pub fn count_before(&self, at_ms: u64) -> usize {
         count_before(&self.root, at_ms)
     }
@@ -83,7 +85,7 @@ impl ExpiryIndex {
         }
     }
 
-    /// Takes a deadline out; tells whether it was there.
+    /// Removes a deadline, and returns whether it was present.
     pub fn remove(&mut self, deadline: Deadline) -> bool {
         if !contains(&self.root, deadline) {
             return false;
@@ -98,12 +100,13 @@ impl ExpiryIndex {
         true
     }
 
-    /// An estimate: leaves are two thirds full if expiries come in no order.
+    /// Estimates the heap size. Leaves are two thirds full when expiries arrive in random order.
     pub fn heap_bytes(&self) -> usize {
         (self.len + self.len / 2 + FEW) * size_of::<Deadline>()
     }
 
-    /// Frees about `budget` expiries; tells whether more are left. Until none is, nothing else may be asked.
+    /// Frees about `budget` deadlines, and returns whether more remain. No other method may be called until it returns
+    /// `false`.
     pub fn drop_some(&mut self, mut budget: usize) -> bool {
         match shed(&mut self.root, &mut budget) {
             Left::More => true,
@@ -131,7 +134,7 @@ impl Node {
     }
 }
 
-/// The child below which a deadline belongs.
+/// Returns the index of the child whose subtree a deadline belongs in.
 fn child_of(children: &[Child], deadline: Deadline) -> usize {
     children.partition_point(|child| child.least <= deadline).saturating_sub(1)
 }
@@ -152,7 +155,7 @@ fn contains(node: &Node, deadline: Deadline) -> bool {
     }
 }
 
-/// Adds a deadline below a node. If the node is then split, the right half.
+/// Inserts a deadline into a subtree. Returns the right half if the node splits.
 fn insert(node: &mut Arc<Node>, deadline: Deadline) -> Option<Child> {
     match Arc::make_mut(node) {
         Node::Leaf(expiries) => {
@@ -170,8 +173,8 @@ fn insert(node: &mut Arc<Node>, deadline: Deadline) -> Option<Child> {
     }
 }
 
-/// Puts an item in its place, after a split if there are `most` already. The right half of a split: the item alone if it is the last,
-/// so that ascending expiries leave full nodes behind.
+/// Inserts `item` at `at`, splitting first if `items` is full, and returns the right half of a split. An item appended
+/// at the end forms the right half alone, so that ascending expiries leave full nodes.
 fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T, most: usize) -> Option<Vec<T>> {
     if items.len() < most {
         reserve(items, 1, most);
@@ -189,7 +192,7 @@ fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T, most: usize) -> Option<V
     Some(right)
 }
 
-/// Makes room by doubling, but for no more than `most`.
+/// Reserves room for `more` items by doubling the capacity, up to `most`.
 fn reserve<T>(items: &mut Vec<T>, more: usize, most: usize) {
     if items.capacity() < items.len() + more {
         let room = (items.len() + more).max(items.len() * 2).max(FEW).min(most);
@@ -197,7 +200,7 @@ fn reserve<T>(items: &mut Vec<T>, more: usize, most: usize) {
     }
 }
 
-/// Takes a deadline out that is there.
+/// Removes a deadline that is known to be present.
 fn remove(node: &mut Arc<Node>, deadline: Deadline) {
     match Arc::make_mut(node) {
         Node::Leaf(expiries) => {
@@ -217,13 +220,13 @@ fn remove(node: &mut Arc<Node>, deadline: Deadline) {
     }
 }
 
-/// Puts a child that has become small together with a neighbour, if there is room.
+/// Merges an underfull child with a neighbour, if they fit.
 fn merge_around(children: &mut Vec<Child>, at: usize) {
     let (len, most) = (children[at].node.len(), children[at].node.most());
     if len > most / 4 {
         return;
     }
-    // Some room is left, so that the next insertions do not split what was merged.
+    // Leave some room, so that the next insertions do not split the merged node.
     let fits = |left: usize| {
         let pair = children.get(left..left + 2);
         pair.is_some_and(|pair| pair[0].node.len() + pair[1].node.len() <= most * 3 / 4)
@@ -234,7 +237,7 @@ fn merge_around(children: &mut Vec<Child>, at: usize) {
     }
 }
 
-/// Moves all that is below a child behind what its left neighbour has.
+/// Appends the contents of `right` to its left neighbour.
 fn merge(left: &mut Node, right: Child) {
     match (left, Arc::unwrap_or_clone(right.node)) {
         (Node::Leaf(expiries), Node::Leaf(more)) => {
@@ -256,8 +259,8 @@ enum Left {
     More,
 }
 
-/// Lets go of what is below a node, from the end on. A shared inner node is copied, so that it costs its budget as well: its other
-/// owner may be gone by the time it is let go of.
+/// Frees a subtree from the end, within the budget. A shared inner node is copied and charged to the budget too,
+/// because its other owner may be gone by the time it is dropped.
 fn shed(node: &mut Arc<Node>, budget: &mut usize) -> Left {
     if let Node::Leaf(expiries) = &**node {
         *budget = budget.saturating_sub(expiries.len());
@@ -290,7 +293,7 @@ mod tests {
         }
     }
 
-    /// Collects the expiries; the depth of the leaves.
+    /// Collects the deadlines into `all`, and returns the depth of the leaves.
     fn check(node: &Node, all: &mut Vec<Deadline>) -> usize {
         assert!(node.len() <= node.most());
         match node {
@@ -376,7 +379,7 @@ mod tests {
                         prop_assert!(expiries.remove(first));
                     },
                     Step::Fork => {
-                        // The clone goes on, the original must stay.
+                        // Continue with the clone. The original must stay unchanged.
                         forks.push((expiries.clone(), model.clone()));
                         std::mem::swap(&mut forks.last_mut().expect("pushed").0, &mut expiries);
                     }

@@ -1,4 +1,4 @@
-//! Both forms against a map of the standard library.
+//! Model tests of both hash encodings against a standard map.
 
 use super::*;
 use crate::types::packed::Item;
@@ -17,7 +17,7 @@ enum Step {
     Fork,
 }
 
-/// Few enough fields that they are met again, many enough for several segments; texts of all sorts.
+/// Generates varied field names: few enough to repeat, and enough to fill several segments.
 fn field(many: u32) -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         4 => (0..many).prop_map(|number| format!("field:{number}").into_bytes()),
@@ -168,7 +168,7 @@ fn run_full(mut hash: Hash, mut model: Model, steps: &[Step]) -> Vec<(Hash, Mode
                 assert!(picked.is_none_or(|pair| is_live(pair.expire_at_ms(), *now_ms)));
             }
             Step::Fork => {
-                // The clone goes on, or the original.
+                // Alternate between continuing with the clone and with the original.
                 let mut other = (hash.clone(), model.clone());
                 if at % 2 == 0 {
                     std::mem::swap(&mut other.0, &mut hash);
@@ -250,7 +250,7 @@ fn expiries_out_of_bounds() {
     }
 }
 
-/// Hashes that agree are told apart by the expiry and the name.
+/// Fields with the same expiry are distinguished by their name's hash.
 #[test]
 fn expiries_of_the_same_moment() {
     let mut hash = Hash::new();

@@ -1,4 +1,5 @@
-//! The dense form: 16384 registers of 6 bits, the first in the lowest bits of the first byte; four registers fill three bytes.
+//! The dense HyperLogLog encoding: 16384 registers of 6 bits. The first is in the lowest bits of the first byte, and
+//! four registers fill three bytes.
 
 use super::estimate::Histogram;
 use super::{HEADER_BYTES, Hit, REGISTER_VALUES, REGISTERS, Registers};
@@ -9,7 +10,7 @@ const REGISTERS_BYTES: usize = REGISTERS * BITS / 8;
 /// Length of a dense value.
 pub const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS_BYTES;
 
-/// The four registers in three bytes.
+/// Unpacks four registers from three bytes.
 #[inline]
 fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
     let word = u32::from_le_bytes([a, b, c, 0]);
@@ -21,12 +22,12 @@ fn quad_mut(registers: &mut [u8], index: usize) -> &mut [u8; 3] {
     &mut registers.as_chunks_mut::<3>().0[index / 4]
 }
 
-/// A register's value.
+/// Returns a register's value.
 pub fn get(registers: &[u8], index: usize) -> u8 {
     unpack(registers.as_chunks::<3>().0[index / 4])[index % 4]
 }
 
-/// Raises a register; tells whether it was lower.
+/// Raises a register to `hit.pattern`, and returns whether it changed.
 pub fn raise(registers: &mut [u8], hit: Hit) -> bool {
     if get(registers, hit.index) >= hit.pattern {
         return false;
@@ -38,7 +39,7 @@ pub fn raise(registers: &mut [u8], hit: Hit) -> bool {
     true
 }
 
-/// Writes all registers.
+/// Packs all registers of `from` into `registers`.
 pub fn pack(from: &Registers, registers: &mut [u8]) {
     let quads = registers.as_chunks_mut::<3>().0;
     for (quad, values) in quads.iter_mut().zip(from.as_chunks::<4>().0) {
@@ -47,7 +48,7 @@ pub fn pack(from: &Registers, registers: &mut [u8]) {
     }
 }
 
-/// Raises each of `into` to what it is here.
+/// Merges the registers into `into`, keeping the maximum of each.
 pub fn merge(registers: &[u8], into: &mut Registers) {
     for (values, quad) in into.as_chunks_mut::<4>().0.iter_mut().zip(registers.as_chunks::<3>().0) {
         for (value, here) in values.iter_mut().zip(unpack(*quad)) {
@@ -56,9 +57,9 @@ pub fn merge(registers: &[u8], into: &mut Registers) {
     }
 }
 
-/// How many registers hold each value.
+/// Counts the registers that hold each value.
 pub fn histogram(registers: &[u8]) -> Histogram {
-    // Neighbours are often equal: four counts that do not wait for each other.
+    // Adjacent registers are often equal, so four separate histograms avoid a dependency between increments.
     let mut counts = [[0u32; REGISTER_VALUES]; 4];
     for quad in registers.as_chunks::<3>().0 {
         for (count, value) in counts.iter_mut().zip(unpack(*quad)) {

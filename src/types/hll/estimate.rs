@@ -1,19 +1,19 @@
 //! The cardinality estimate from a histogram of register values: Ertl's improved raw estimator, arXiv:1702.01284.
 //!
-//! The floating-point operations are Redis's, in its order: the results are equal to the last bit.
+//! The floating-point operations and their order match Redis, so the results are bit-identical.
 
 use super::{PATTERN_BITS, REGISTER_VALUES, REGISTERS};
 
-/// How many registers hold each value.
+/// The number of registers that hold each value.
 pub type Histogram = [u32; REGISTER_VALUES];
 
 /// 1 / (2 ln 2).
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
-/// What `llroundl` gives on x86 for a number without end: registers that no elements lead to can cause it.
+/// The result of `llroundl` for infinity on x86. Register values that no element can produce may lead to it.
 const NO_ESTIMATE: u64 = 1 << 63;
 
-/// The estimate. Values above the largest that an element leads to are passed over.
+/// Returns the estimate. Ignores register values above the maximum that an element can produce.
 pub fn cardinality(histogram: &Histogram) -> u64 {
     let registers = REGISTERS as f64;
     let full = f64::from(histogram[PATTERN_BITS as usize + 1]);

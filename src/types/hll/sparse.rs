@@ -1,4 +1,4 @@
-//! The sparse form: runs of equal registers as opcodes of one or two bytes.
+//! The sparse HyperLogLog encoding: runs of equal registers as opcodes of one or two bytes.
 //!
 //! | bits | opcode |
 //! |---|---|
@@ -6,8 +6,9 @@
 //! | `01nnnnnn nnnnnnnn` | n + 1 registers of 0 |
 //! | `1vvvvvnn` | n + 1 registers of v + 1 |
 //!
-//! Many runs of opcodes say the same; which of them Redis arrives at depends on the order of the additions, and is followed here:
-//! an opcode is split where a register rises, then equal neighbours are joined among the five opcodes that begin with the one before.
+//! Many opcode sequences encode the same registers, and the one that Redis produces depends on the order of additions.
+//! This module produces the same one: it splits the opcode of a raised register, then joins equal neighbours among five
+//! opcodes, starting with the preceding one.
 
 use std::fmt::Write;
 
@@ -19,11 +20,11 @@ const VALUE: u8 = 0x80;
 const MAX_SHORT_ZERO: usize = 64;
 const MAX_VALUE: u8 = 32;
 const MAX_VALUE_RUN: usize = 4;
-/// The longest that one opcode becomes by raising a register: two long runs of zeros and a value between.
+/// Maximum bytes that raising a register turns one opcode into: two long zero runs with a value between them.
 const MAX_SPLIT: usize = 5;
-/// Opcodes looked at for neighbours to join, after a register has risen.
+/// Number of opcodes checked for joining after a register is raised.
 const JOIN_WINDOW: usize = 5;
-/// Bytes from one mark of a [`Trail`] to the next: what a search passes again at most is twice that.
+/// Bytes between the marks of a [`SearchHint`]. A search re-reads at most twice this.
 const MARK_DISTANCE: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +34,7 @@ enum Opcode {
 }
 
 impl Opcode {
-    /// The opcode at a place, and its length. The end of the value is an error.
+    /// Decodes the opcode at offset `at`, and returns it with its length. Fails at the end of the value.
     #[inline]
     fn at(value: &[u8], at: usize) -> Result<(Self, usize), Error> {
         let &first = value.get(at).ok_or(Error::Corrupted)?;
@@ -61,7 +62,7 @@ impl Opcode {
         }
     }
 
-    /// The same value over another run.
+    /// Returns an opcode with the same value and a different run length.
     fn over(self, run: usize) -> Self {
         match self {
             Self::Zeros { .. } => Self::Zeros { run },
@@ -100,14 +101,15 @@ impl Opcodes {
     }
 }
 
-/// Appends the registers of an empty value.
+/// Appends the opcode for all-zero registers.
 pub fn push_empty(value: &mut Vec<u8>) {
     let mut opcodes = Opcodes::default();
     Opcode::Zeros { run: REGISTERS }.push(&mut opcodes);
     value.extend_from_slice(opcodes.as_slice());
 }
 
-/// Calls for each opcode with the register where its run begins. An error unless the runs fill all registers exactly.
+/// Calls `visit` with each opcode and the index of its first register. Fails unless the runs cover all registers
+/// exactly.
 fn each(value: &[u8], mut visit: impl FnMut(Opcode, usize)) -> Result<(), Error> {
     let (mut at, mut first) = (HEADER_BYTES, 0);
     while at < value.len() {
@@ -122,14 +124,14 @@ fn each(value: &[u8], mut visit: impl FnMut(Opcode, usize)) -> Result<(), Error>
     if first == REGISTERS { Ok(()) } else { Err(Error::Corrupted) }
 }
 
-/// How many registers hold each value.
+/// Counts the registers that hold each value.
 pub fn histogram(value: &[u8]) -> Result<Histogram, Error> {
     let mut counts = [0; REGISTER_VALUES];
     each(value, |opcode, _| counts[usize::from(opcode.value())] += opcode.run() as u32)?;
     Ok(counts)
 }
 
-/// Raises each of `into` to what it is here.
+/// Merges the registers into `into`, keeping the maximum of each.
 pub fn merge(value: &[u8], into: &mut Registers) -> Result<(), Error> {
     each(value, |opcode, first| {
         if let Opcode::Value { value, run } = opcode {
@@ -138,7 +140,7 @@ pub fn merge(value: &[u8], into: &mut Registers) -> Result<(), Error> {
     })
 }
 
-/// The opcodes in the text form of PFDEBUG DECODE. A value that is not sparse is an error of the caller's, and reads as corrupted.
+/// Formats the opcodes for PFDEBUG DECODE. The value must be sparse, or it is reported as corrupted.
 pub fn decode(value: &[u8]) -> Result<String, Error> {
     if validate(value)? != Encoding::Sparse {
         return Err(Error::Corrupted);
@@ -157,24 +159,24 @@ pub fn decode(value: &[u8]) -> Result<String, Error> {
     Ok(text)
 }
 
-/// A register's value.
+/// Returns a register's value.
 pub fn get(value: &[u8], index: usize) -> Result<u8, Error> {
     let place = Trail::default().find(value, index)?;
     Ok(place.opcode.value())
 }
 
-/// An opcode found.
+/// An opcode and its location.
 struct FoundOpcode {
     opcode: Opcode,
     length: usize,
     at: usize,
-    /// The register where its run begins.
+    /// Index of the run's first register.
     first: usize,
-    /// Where the opcode before it begins.
+    /// Offset of the previous opcode.
     before: Option<usize>,
 }
 
-/// Where an opcode begins, and the register where its run does.
+/// An opcode's offset and the index of its first register.
 #[derive(Clone, Copy)]
 struct Mark {
     at: usize,
@@ -183,8 +185,8 @@ struct Mark {
 
 const START: Mark = Mark { at: HEADER_BYTES, first: 0 };
 
-/// Places shortly before the last register that was looked for: when registers are raised in ascending order, each search goes on
-/// from there. Raising a register changes opcodes from the one before it on, and no mark is behind that one.
+/// Two positions shortly before the last register searched for, so that searches in ascending order can resume there.
+/// Raising a register changes opcodes only from the preceding one onwards, and no mark is after that opcode.
 pub struct Trail {
     older: Mark,
     newer: Mark,
@@ -197,7 +199,7 @@ impl Default for Trail {
 }
 
 impl Trail {
-    /// The opcode of a register, which is the last that was looked for or one behind it.
+    /// Finds the opcode of register `index`, which must not be lower than in the previous search.
     fn find(&mut self, value: &[u8], index: usize) -> Result<FoundOpcode, Error> {
         let Mark { mut at, mut first } = self.start(value, index)?;
         let mut before = None;
@@ -215,7 +217,7 @@ impl Trail {
         }
     }
 
-    /// A mark whose opcode is passed on the way, so that the opcode before the one found is known.
+    /// Returns a mark strictly before the opcode of `index`, so that the search also finds the preceding opcode.
     fn start(&self, value: &[u8], index: usize) -> Result<Mark, Error> {
         for mark in [self.newer, self.older] {
             if mark.first + Opcode::at(value, mark.at)?.0.run() <= index {
@@ -226,8 +228,9 @@ impl Trail {
     }
 }
 
-/// Raises a register; tells whether it was lower. Makes the value dense when the sparse form cannot say it, or not in
-/// `sparse_max_bytes`. The trail is of earlier calls for lower registers of the same value, or new.
+/// Raises a register, and returns whether it changed. Converts to dense if the sparse encoding cannot represent the
+/// value or would exceed `sparse_max_bytes`. `trail` must be new, or from earlier calls for lower registers of the same
+/// value.
 pub fn raise(value: &mut Vec<u8>, hit: Hit, sparse_max_bytes: usize, trail: &mut Trail) -> Result<bool, Error> {
     if hit.pattern > MAX_VALUE {
         return raise_dense(value, hit);
@@ -251,7 +254,7 @@ fn raise_dense(value: &mut Vec<u8>, hit: Hit) -> Result<bool, Error> {
     Ok(super::dense::raise(&mut value[HEADER_BYTES..], hit))
 }
 
-/// What the opcode becomes: its run before the register, the register, its run behind.
+/// Splits an opcode into three: the run before the register, the raised register, and the run after it.
 fn split(place: &FoundOpcode, hit: Hit) -> Result<Opcodes, Error> {
     let end = place.first + place.opcode.run();
     if end > REGISTERS {
@@ -264,22 +267,22 @@ fn split(place: &FoundOpcode, hit: Hit) -> Result<Opcodes, Error> {
     Ok(opcodes)
 }
 
-/// Puts opcodes in the place of one.
+/// Replaces the `length` bytes at `at` with `opcodes`.
 fn replace(value: &mut Vec<u8>, at: usize, length: usize, opcodes: &[u8]) {
-    let (old_end, behind) = (at + length, at + opcodes.len());
+    let (old_end, new_end) = (at + length, at + opcodes.len());
     let old_len = value.len();
     if opcodes.len() > length {
         value.resize(old_len + opcodes.len() - length, 0);
     }
-    value.copy_within(old_end..old_len, behind);
+    value.copy_within(old_end..old_len, new_end);
     value.truncate(old_len + opcodes.len() - length);
-    value[at..behind].copy_from_slice(opcodes);
+    value[at..new_end].copy_from_slice(opcodes);
 }
 
-/// Joins runs of one value that are neighbours and fit one opcode.
+/// Joins adjacent runs of the same value that fit in one opcode.
 fn join(value: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOIN_WINDOW {
-        // A value behind the window that does not decode is found by whoever comes there.
+        // Ignore a decoding error here. The next function that reads this opcode reports it.
         let Ok((opcode, length)) = Opcode::at(value, at) else { return };
         match joined(value, opcode, at) {
             Some(both) => {
@@ -292,7 +295,7 @@ fn join(value: &mut Vec<u8>, mut at: usize) {
     }
 }
 
-/// The opcode that says the same as the one here and the one behind it.
+/// Returns one opcode equivalent to `here` and the following opcode, if there is one.
 fn joined(value: &[u8], here: Opcode, at: usize) -> Option<Opcode> {
     let Opcode::Value { value: level, run } = here else { return None };
     match Opcode::at(value, at + 1) {

@@ -18,7 +18,7 @@ fn registers(value: &[u8]) -> Registers {
     *union.registers()
 }
 
-/// What redis-server 7.0.15 has after PFADD of the numbers below each limit: the length of the value, its MurmurHash, the estimate.
+/// Compares length, MurmurHash and estimate with redis-server 7.0.15, after PFADD of the numbers below each limit.
 #[test]
 fn bytes_of_redis() {
     for (limit, length, hash, estimate) in GOLDEN {
@@ -117,7 +117,7 @@ proptest! {
         prop_assert_eq!(&mixed[HEADER_BYTES..], &dense[HEADER_BYTES..]);
     }
 
-    /// A merge ends with the bytes that raising one register after the other from the start gives.
+    /// A merge produces the same bytes as raising each register in turn with a fresh search.
     #[test]
     fn a_merge_is_many_raises(
         a in prop::collection::vec(any::<u64>(), 0..700),

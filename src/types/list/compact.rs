@@ -1,9 +1,9 @@
-//! Small lists: the number of elements in two bytes, and the elements as one packed run.
+//! The compact encoding of small lists: a two-byte element count followed by one packed run.
 //!
-//! Reads take the value's bytes. Changes write those of the new value to `out`, replacing what is there. A value without elements is
-//! written as such; that no key keeps one is the commands' matter.
+//! Read functions take the value's bytes. Write functions overwrite `out` with the new value. They can produce an empty
+//! list, and the commands must then delete the key.
 //!
-//! Knows nothing of when a list is too large for this: [`fits`] says what is sensible.
+//! The caller decides when a list is too large for this encoding, using [`fits`].
 
 use std::ops::{ControlFlow, Range};
 
@@ -12,39 +12,41 @@ use super::run::{self, Side, Tally};
 use crate::types::packed::{self, Item};
 use crate::types::scratch::with_scratch;
 
-/// The number of elements, little endian.
+/// Size of the header, which is the element count in little endian.
 const HEADER_BYTES: usize = 2;
 
-/// A larger list is better kept as a [`super::List`]: each change of a compact one writes all of it.
+/// Maximum size of a compact list. Every change rewrites all of it, so a larger one is stored as a [`super::List`].
 pub const MAX_BYTES: usize = if cfg!(test) { 100 } else { 2048 };
 
-/// A large list that has shrunk to this many packed bytes may become compact again. Half, so that one at the border stays.
+/// Packed size at which a large list may become compact again. Half the maximum, so that a list near the limit does not
+/// flip back and forth.
 pub const MAX_BYTES_AGAIN: usize = MAX_BYTES / 2;
 
 /// An empty list.
 pub const EMPTY: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 
-/// Whether a list may be compact, that is if Redis says listpack as well, before texts of so many bytes are added.
+/// Returns whether the list can stay compact after adding `added` elements of `text_bytes` in total. Requires that
+/// Redis would also keep it as a listpack.
 pub fn fits(compact: &[u8], limit: Limit, text_bytes: usize, added: usize) -> bool {
-    // Each text takes at most 5 bytes more.
+    // Encoding adds at most 5 bytes per element.
     let most = compact.len() + text_bytes + 5 * added;
     let count = len(compact) + added;
     if most > MAX_BYTES || count > usize::from(u16::MAX) {
         return false;
     }
-    // Most often the elements need not be looked at: a listpack takes at most twice as much.
+    // A listpack is at most twice as large, and that bound usually avoids scanning the elements.
     let bound = (2 * compact.len() + text_bytes) as u64 + LISTPACK_FRAME_BYTES;
     !limit.is_exceeded(bound, count as u64)
         || !limit.is_exceeded(listpack_bytes(compact) + text_bytes as u64, count as u64)
 }
 
-/// What a listpack of the list takes.
+/// Returns the size that the list would have as a Redis listpack.
 pub fn listpack_bytes(compact: &[u8]) -> u64 {
     let run = run(compact);
     run.len() as u64 + u64::from(Tally::of_run(run).excess) + LISTPACK_FRAME_BYTES
 }
 
-/// The elements, packed.
+/// Returns the packed elements.
 #[inline]
 pub fn run(compact: &[u8]) -> &[u8] {
     &compact[HEADER_BYTES..]
@@ -60,7 +62,7 @@ pub fn get(compact: &[u8], index: usize) -> Option<Item<'_>> {
     run::get(run(compact), index)
 }
 
-/// Hands `count` elements to `each`: forwards from index `skip`, or backwards having passed over the last `skip`.
+/// Calls `each` for `count` elements, starting from `side` after skipping `skip` elements.
 pub fn range(compact: &[u8], side: Side, skip: usize, count: usize, mut each: impl FnMut(Item<'_>)) {
     match side {
         Side::Front => {
@@ -81,7 +83,7 @@ pub fn range(compact: &[u8], side: Side, skip: usize, count: usize, mut each: im
     }
 }
 
-/// Visits elements with their indexes: forwards from index `skip`, or backwards having passed over the last `skip`.
+/// Visits elements with their indexes, starting from `side` after skipping `skip` elements.
 pub fn visit<F>(compact: &[u8], side: Side, skip: usize, each: F) -> ControlFlow<()>
 where
     F: FnMut(usize, Item<'_>) -> ControlFlow<()>,
@@ -89,7 +91,7 @@ where
     with_scratch(|scratch| run::visit(run(compact), side, skip, &mut scratch.starts, each))
 }
 
-/// Visits the indexes of elements equal to a text, from a side, among the first `max_compared` from there.
+/// Visits the indexes of elements equal to `text`, among the first `max_compared` elements from `side`.
 pub fn matches<F>(compact: &[u8], text: &[u8], side: Side, max_compared: usize, mut each: F) -> ControlFlow<()>
 where
     F: FnMut(usize) -> ControlFlow<()>,
@@ -104,7 +106,7 @@ where
     })
 }
 
-/// The first element from a side that equals a text.
+/// Returns the index of the element nearest to `side` that equals `text`.
 pub fn find(compact: &[u8], text: &[u8], side: Side) -> Option<usize> {
     let mut found = None;
     let _ = matches(compact, text, side, usize::MAX, |index| {
@@ -114,7 +116,7 @@ pub fn find(compact: &[u8], text: &[u8], side: Side) -> Option<usize> {
     found
 }
 
-/// Begins a new value; `compact` is the old one, of which the elements are still to be written.
+/// Resets `out` to an empty list, with capacity for `bytes` of elements.
 pub(super) fn begin(out: &mut Vec<u8>, bytes: usize) {
     out.clear();
     out.reserve(HEADER_BYTES + bytes);
@@ -122,11 +124,11 @@ pub(super) fn begin(out: &mut Vec<u8>, bytes: usize) {
 }
 
 pub(super) fn set_len(out: &mut [u8], count: usize) {
-    let count = u16::try_from(count).unwrap_or_else(|_| panic!("a compact list of {count} elements"));
+    let count = u16::try_from(count).unwrap_or_else(|_| panic!("too many elements for a compact list: {count}"));
     out[..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
 }
 
-/// Pushes elements one after the other, so that the last is the outermost.
+/// Pushes the elements in order, so that the last one ends up outermost.
 pub fn push<'a, T>(compact: &[u8], side: Side, texts: T, out: &mut Vec<u8>)
 where
     T: IntoIterator<Item = &'a [u8], IntoIter: DoubleEndedIterator>,
@@ -150,7 +152,7 @@ where
     set_len(out, count);
 }
 
-/// Keeps these elements only; the range must be in order and within the list. Popping is trimming, too.
+/// Keeps only the elements in `keep`, which must be a valid range within the list. Also used for popping.
 pub fn trim(compact: &[u8], keep: Range<usize>, out: &mut Vec<u8>) {
     debug_assert!(keep.start <= keep.end && keep.end <= len(compact));
     let from = &run(compact)[run::offset_of(run(compact), keep.start)..];
@@ -163,14 +165,14 @@ pub fn trim(compact: &[u8], keep: Range<usize>, out: &mut Vec<u8>) {
     set_len(out, keep.len());
 }
 
-/// Replaces the element of that index, which must be there.
+/// Replaces the element at `index`, which must exist.
 pub fn set(compact: &[u8], index: usize, text: &[u8], out: &mut Vec<u8>) {
     begin(out, compact.len() + text.len());
     run::set(run(compact), index, Item::of(text), out);
     set_len(out, len(compact));
 }
 
-/// Puts an element before that of the index, or at the end.
+/// Inserts an element before `index`, which may equal the length.
 pub fn insert(compact: &[u8], index: usize, text: &[u8], out: &mut Vec<u8>) {
     debug_assert!(index <= len(compact));
     begin(out, compact.len() + text.len());
@@ -178,7 +180,7 @@ pub fn insert(compact: &[u8], index: usize, text: &[u8], out: &mut Vec<u8>) {
     set_len(out, len(compact) + 1);
 }
 
-/// Removes up to `max` elements equal to a text, those nearest the side first. Returns how many.
+/// Removes up to `max` elements equal to `text`, starting from `side`. Returns how many it removed.
 pub fn remove(compact: &[u8], text: &[u8], side: Side, max: usize, out: &mut Vec<u8>) -> usize {
     begin(out, compact.len());
     let removed = with_scratch(|scratch| {

@@ -1,6 +1,6 @@
-//! Changes to a large list anywhere but at its ends, and cutting its ends off.
+//! Edits in the middle of a large list (set, insert, remove), and trimming.
 //!
-//! A change builds the run that it concerns anew. What has become too large is cut in two, a small rest joins a neighbour.
+//! An edit rebuilds the affected run. An oversized result is split, and a small one is joined with a neighbour.
 
 use std::ops::{ControlFlow, Range};
 
@@ -12,33 +12,33 @@ use crate::types::lz4::{Lz4, Packing};
 use crate::types::packed::Item;
 use crate::types::scratch::{Scratch, with_scratch};
 
-/// A node that has become this small is joined with a neighbour, if both together leave room.
+/// A node of at most this size is joined with a neighbour, if the result leaves spare room.
 const SMALL_NODE_BYTES: usize = NODE_BYTES / 4;
 const MAX_JOINED_BYTES: usize = NODE_BYTES * 3 / 4;
 
-/// What was cut off a list, to be freed little by little.
+/// Nodes trimmed from a list, to be freed incrementally.
 #[derive(Debug, Default)]
 pub struct Debris {
     trees: [Tree; 2],
 }
 
 impl Debris {
-    /// Whether there is anything worth the trouble.
+    /// Returns whether there is nothing to free.
     pub fn is_empty(&self) -> bool {
         self.trees.iter().all(Tree::is_empty)
     }
 
-    /// Elements.
+    /// Returns the number of elements.
     pub fn len(&self) -> u64 {
         self.trees.iter().map(|tree| tree.sum().elements).sum()
     }
 
-    /// Memory that hangs off it.
+    /// Returns the heap size of the nodes.
     pub fn heap_bytes(&self) -> usize {
         self.trees.iter().map(|tree| tree.heap_bytes() as usize).sum()
     }
 
-    /// Frees about `budget` elements. Whether more are left.
+    /// Frees about `budget` elements. Returns whether more remain.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         let [first, second] = &mut self.trees;
         if first.is_empty() { second.drop_some(budget) } else { first.drop_some(budget) || !second.is_empty() }
@@ -53,7 +53,7 @@ enum Part {
 }
 
 impl List {
-    /// Replaces an element. False if there is none at the index.
+    /// Replaces the element at `index`. Returns `false` if there is none.
     pub fn set(&mut self, index: u64, text: &[u8]) -> bool {
         let exists = index < self.len();
         if exists {
@@ -63,7 +63,7 @@ impl List {
         exists
     }
 
-    /// Puts an element before that of the index, or at the end. False if the index is beyond that.
+    /// Inserts an element before `index`, which may equal the length. Returns `false` if `index` is greater.
     pub fn insert(&mut self, index: u64, text: &[u8]) -> bool {
         let len = self.len();
         match index {
@@ -81,7 +81,7 @@ impl List {
         true
     }
 
-    /// Removes up to `max` elements equal to a text, those nearest the side first. Returns how many.
+    /// Removes up to `max` elements equal to `text`, starting from `side`. Returns how many it removed.
     pub fn remove(&mut self, text: &[u8], side: Side, max: u64) -> u64 {
         with_scratch(|scratch| {
             encode_needle(&mut scratch.needle, text);
@@ -101,8 +101,8 @@ impl List {
         })
     }
 
-    /// Removes from the run that has the element of that index, which the scratch room's needle equals. Returns how many, and how many elements are in front of what is still
-    /// to be searched, counted from the side.
+    /// Removes elements equal to `scratch.needle` from the run that contains `index`. Returns the number removed, and
+    /// the number of elements from `side` that need no further search.
     fn remove_around(&mut self, index: u64, item: Item<'_>, side: Side, max: u64, scratch: &mut Scratch) -> (u64, u64) {
         let Scratch { raw, built, needle, starts, lz4 } = scratch;
         let max_here = usize::try_from(max).unwrap_or(usize::MAX);
@@ -112,22 +112,22 @@ impl List {
             (run_first, run_count) = (index - at as u64, u64::from(tally.count));
             tally - Tally::of_copies(item, removed as u32)
         });
-        let behind = |len: u64| len + removed - run_first - run_count;
+        let after_run = |len: u64| len + removed - run_first - run_count;
         let passed = match side {
             Side::Front => run_first + run_count - removed,
-            Side::Back => behind(self.len()) + run_count - removed,
+            Side::Back => after_run(self.len()) + run_count - removed,
         };
         (removed, passed)
     }
 
-    /// Keeps these elements only; the range must be in order and within the list. The runs at the ends go at once, what else was
-    /// removed comes back.
+    /// Keeps only the elements in `keep`, which must be a valid range within the list. Elements of the end buffers are
+    /// dropped immediately, and the removed nodes are returned.
     pub fn trim(&mut self, keep: Range<u64>) -> Debris {
         let len = self.len();
         debug_assert!(keep.start <= keep.end && keep.end <= len);
-        let behind = self.cut_back(len - keep.end);
+        let after = self.cut_back(len - keep.end);
         let before = self.cut_front(keep.start);
-        Debris { trees: [before, behind] }
+        Debris { trees: [before, after] }
     }
 
     fn cut_front(&mut self, count: u64) -> Tree {
@@ -161,7 +161,7 @@ impl List {
         self.middle.split_off(in_middle - beyond_end)
     }
 
-    /// Makes an element of the middle the first of a node.
+    /// Splits a node so that the given element of the middle part starts a node.
     fn split_node_at(&mut self, element: u64) {
         match self.middle.find(By::Element, element) {
             Some((_, offset)) if offset > 0 => {}
@@ -171,16 +171,16 @@ impl List {
             self.middle.edit(By::Element, element, |nodes, at, offset| {
                 let node = nodes[at].clone();
                 let run = node.run(raw);
-                let (before, behind) = run.split_at(run::offset_of(run, offset as usize));
+                let (before, after) = run.split_at(run::offset_of(run, offset as usize));
                 let tally = Tally::of_run(before);
                 nodes[at] = Node::new(before, tally, node.packing(), lz4);
-                nodes.insert(at + 1, Node::new(behind, node.tally() - tally, node.packing(), lz4));
+                nodes.insert(at + 1, Node::new(after, node.tally() - tally, node.packing(), lz4));
             });
         });
     }
 
-    /// Changes the run with the element of that index: `change` gets the run, its tally and the element's place in it, appends the
-    /// changed run to the vector, and returns its tally.
+    /// Edits the run that contains `index`. `change` receives the run, its tally and the element's index in it. It
+    /// appends the new run to the vector and returns the new tally.
     fn change_at(&mut self, index: u64, change: impl FnOnce(&[u8], Tally, usize, &mut Vec<u8>) -> Tally) {
         with_scratch(|Scratch { raw, built, lz4, .. }| self.change_with(index, raw, built, lz4, change));
     }
@@ -216,7 +216,7 @@ impl List {
         cut.into_iter().for_each(|(piece, tally)| self.push_node(side, piece, tally, lz4));
     }
 
-    /// The part with the element of that index, and the element's place there.
+    /// Returns the part that contains `index`, and the index within that part.
     fn part_at(&self, index: u64) -> (Part, u64) {
         let (in_front, in_middle) = (self.front.count(), self.middle.sum().elements);
         if index < in_front {
@@ -229,7 +229,7 @@ impl List {
     }
 }
 
-/// Puts a changed run in a node's place: as no node, one, or up to three.
+/// Replaces a node with an edited run, which becomes zero to three nodes.
 fn replace_node(
     nodes: &mut Vec<Node>,
     at: usize,
@@ -254,7 +254,8 @@ fn replace_node(
     }
 }
 
-/// Joins a small run with a neighbour of the node in whose place it is. False if none is small enough.
+/// Joins a small run, which replaces the node at `at`, with a neighbour. Returns `false` if neither neighbour is small
+/// enough.
 fn join(
     nodes: &mut Vec<Node>,
     at: usize,

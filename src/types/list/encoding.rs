@@ -1,23 +1,24 @@
-//! When Redis 7.2 calls a list a `listpack` and when a `quicklist`, by `list-max-listpack-size`.
+//! The rules by which Redis 7.2 reports a list as `listpack` or `quicklist`, based on `list-max-listpack-size`.
 //!
-//! A list begins as a listpack. It becomes a quicklist before elements are added that would take it over the limit, and a listpack
-//! again after elements were removed or replaced, once it is within half of the limit (`listTypeTryConversion*` in Redis's `t_list.c`).
-//! Redis also asks that a single node is left of the quicklist; nodes of Redis's size do not exist here, the whole size stands in.
+//! A list starts as a listpack. It becomes a quicklist before an addition would exceed the limit. It becomes a listpack
+//! again when a removal or replacement brings it within half of the limit (`listTypeTryConversion*` in Redis's
+//! `t_list.c`). Redis also requires that the quicklist has a single node. Basalt's nodes have a different size, so it
+//! checks the total size instead.
 //!
-//! The sizes are those of Redis's listpack. How a list is kept here is decided apart from this.
+//! All sizes are those of Redis's listpack. They do not determine how Basalt stores the list.
 
 use crate::types::packed::Item;
 
-/// Bytes of a listpack beside its elements: 6 in front and 1 behind.
+/// Overhead of a listpack: a 6-byte header and a 1-byte terminator.
 pub const LISTPACK_FRAME_BYTES: u64 = 7;
 
-/// Sizes that -1 to -5 stand for.
+/// The size limits for the directive values -1 to -5.
 const SIZE_LIMITS: [u64; 5] = [4096, 8192, 16384, 32768, 65536];
 
-/// No listpack is larger than this where the limit is a number of elements.
+/// Maximum listpack size when the limit is an element count.
 const SAFETY_LIMIT_BYTES: u64 = 8192;
 
-/// What `OBJECT ENCODING` says.
+/// The encoding that `OBJECT ENCODING` reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Encoding {
     #[default]
@@ -34,7 +35,7 @@ impl Encoding {
     }
 }
 
-/// `list-max-listpack-size`.
+/// The value of `list-max-listpack-size`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
     Bytes(u64),
@@ -42,7 +43,8 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// The directive's value: -1 to -5 a size, positive a number of elements; 0 is as 1, below -5 as -5.
+    /// Parses the directive's value: -1 to -5 select a size, and a positive value is an element count. 0 means 1, and
+    /// values below -5 mean -5.
     pub fn from_directive(value: i32) -> Limit {
         match value {
             0.. => Limit::Elements(value.max(1) as u64),
@@ -50,9 +52,9 @@ impl Limit {
         }
     }
 
-    /// Whether a listpack of that size and number of elements is too large to be one.
+    /// Returns whether a listpack of this size and element count exceeds the limit.
     ///
-    /// Before elements are added, Redis asks this with the bytes of their texts and their number added.
+    /// Before adding elements, Redis checks this with their text length and count included.
     #[inline]
     pub fn is_exceeded(self, listpack_bytes: u64, count: u64) -> bool {
         match self {
@@ -61,18 +63,18 @@ impl Limit {
         }
     }
 
-    /// Whether a quicklist that has shrunk to this becomes a listpack.
+    /// Returns whether a quicklist that has shrunk to this size becomes a listpack.
     #[inline]
     pub fn is_within_half(self, listpack_bytes: u64, count: u64) -> bool {
         match self {
             Limit::Bytes(max) => listpack_bytes <= max / 2,
-            // A node is never larger than the safety limit but for a single large element.
+            // A Redis node exceeds the safety limit only if it holds a single large element.
             Limit::Elements(max) => count <= max / 2 && listpack_bytes <= SAFETY_LIMIT_BYTES,
         }
     }
 }
 
-/// Bytes of an element in a listpack, its length behind it included.
+/// Returns an element's size in a listpack, including its trailing back-length.
 #[inline]
 pub fn entry_len(item: Item<'_>) -> u64 {
     match item {
@@ -94,7 +96,8 @@ pub fn entry_len(item: Item<'_>) -> u64 {
     }
 }
 
-/// Bytes that the length of an element takes behind it, which does not count them. The borders are Redis's.
+/// Returns the size of the back-length field for an element of `len` bytes, which exclude that field. The thresholds
+/// are Redis's.
 #[inline]
 pub fn back_length_bytes(len: u64) -> u64 {
     match len {

@@ -1,11 +1,11 @@
-//! The first or the last elements of a large list: a run in a buffer of its own that grows and shrinks at its ends without moving.
+//! An end buffer of a large list: a run of the first or last elements, which grows and shrinks in place at both ends.
 //!
 //! Invariants
-//! - the run takes at most [`NODE_BYTES`], and the buffer three times that
-//! - while `tracked`, the last `count` of `starts` are where in the buffer the elements begin: a run can only be read forwards, and
-//!   popping from the back would otherwise walk all of it each time
+//! - The run takes at most [`NODE_BYTES`], and the buffer at most three times that.
+//! - While `tracked` is set, the last `count` values of `starts` are the elements' offsets in the buffer. A run can
+//!   only be read forwards, so each pop from the back would otherwise scan all of it.
 //!
-//! Knows nothing of the rest of the list.
+//! Knows nothing about the rest of the list.
 
 use super::node::{NODE_BYTES, allocated_bytes};
 use super::run::{self, Tally};
@@ -17,7 +17,7 @@ const MIN_CAPACITY: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub struct End {
     buffer: Vec<u8>,
-    /// Where in the buffer the run begins.
+    /// Offset of the run in the buffer.
     start: usize,
     tally: Tally,
     starts: Vec<u16>,
@@ -45,7 +45,7 @@ impl End {
         self.tally.count == 0
     }
 
-    /// Whether elements of that many bytes fit as well.
+    /// Returns whether `bytes` more bytes fit in the run.
     #[inline]
     pub fn has_room(&self, bytes: usize) -> bool {
         self.buffer.len() - self.start + bytes <= NODE_BYTES
@@ -55,12 +55,12 @@ impl End {
         allocated_bytes(self.buffer.capacity()) + allocated_bytes(self.starts.capacity() * size_of::<u16>())
     }
 
-    /// Moves what stands alone in memory; how many bytes.
+    /// Reallocates buffers that are on sparse pages. Returns the bytes moved.
     pub fn relocate(&mut self) -> usize {
         memory::relocate(&mut self.buffer) + memory::relocate(&mut self.starts)
     }
 
-    /// Becomes this run, of at most [`NODE_BYTES`].
+    /// Replaces the contents with `run`, which is at most [`NODE_BYTES`] long.
     pub fn load(&mut self, run: &[u8], tally: Tally) {
         debug_assert!(run.len() <= NODE_BYTES);
         self.buffer.clear();
@@ -79,7 +79,7 @@ impl End {
         self.tracked = false;
     }
 
-    /// Appends an element that there is room for.
+    /// Appends an element, which must fit.
     #[inline]
     pub fn push_back(&mut self, item: Item<'_>, bytes: usize) {
         debug_assert!(self.has_room(bytes));
@@ -96,7 +96,7 @@ impl End {
     #[cold]
     fn make_room_behind(&mut self, bytes: usize) {
         let live = self.buffer.len() - self.start;
-        // What is moved has been paid for by as many bytes popped.
+        // The move is amortised, because at least as many bytes have been popped.
         if self.start >= live {
             self.move_to_start(live);
         }
@@ -118,7 +118,7 @@ impl End {
         }
     }
 
-    /// Puts an element that there is room for before the others.
+    /// Prepends an element, which must fit.
     #[inline]
     pub fn push_front(&mut self, item: Item<'_>, bytes: usize) {
         debug_assert!(self.has_room(bytes));
@@ -142,7 +142,7 @@ impl End {
         let (old_start, old_end) = (self.start, self.buffer.len());
         let needed = old_end - old_start + bytes;
         let end = (2 * needed).clamp(MIN_CAPACITY, NODE_BYTES).max(needed);
-        // The element is encoded behind the end first.
+        // The element is first encoded after the end of the run.
         if self.buffer.capacity() < end + bytes {
             self.buffer.reserve_exact(end + bytes - old_end);
         }
@@ -185,14 +185,14 @@ impl End {
         self.tracked = true;
     }
 
-    /// Leaves out the first `count` elements.
+    /// Removes the first `count` elements.
     pub fn drop_front(&mut self, count: u64) {
         for _ in 0..count {
             self.pop_front(|_| ());
         }
     }
 
-    /// Leaves out the last `count` elements.
+    /// Removes the last `count` elements.
     pub fn drop_back(&mut self, count: u64) {
         for _ in 0..count {
             self.pop_back(|_| ());

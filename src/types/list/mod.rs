@@ -1,15 +1,16 @@
-//! Lists: `LPUSH` and what belongs to it.
+//! The list type, used by `LPUSH` and related commands.
 //!
-//! A small list is one packed run, for which [`compact`] has the functions. A large one is a [`List`]: runs at either end that grow and
-//! shrink in place, and between them nodes of some 2 KiB that are replaced when they change, found through a tree of counts.
+//! A small list is one packed run (see [`compact`]). A large one is a [`List`]: an end buffer on each side that grows
+//! and shrinks in place, and between them immutable nodes of about 2 KiB, indexed by a tree of counts.
 //!
 //! Guarantees of [`List`]
-//! - pushing and popping take constant time, but for one node of 2 KiB every now and then
-//! - anything else takes time logarithmic in the length, and what it takes to read the elements it is about
-//! - a copy shares all nodes: it takes the time of copying the two ends, and as much memory
-//! - nodes further than some from both ends are kept compressed, which nobody notices but by time: see [`PlainEnds`]
+//! - Pushing and popping take constant time, plus occasional work on one 2 KiB node.
+//! - Other operations take time logarithmic in the length, plus the time to read the affected elements.
+//! - A clone shares all nodes and copies only the two end buffers.
+//! - Nodes far from both ends may be compressed, which affects only speed. See [`CompressDepth`].
 //!
-//! Indexes count from the front and are in range; negative ones are the commands' matter. Knows nothing of keys and replies.
+//! Indexes count from the front and must be in range. The commands resolve negative indexes. Knows nothing about keys
+//! or replies.
 
 pub mod compact;
 mod edit;
@@ -35,28 +36,30 @@ use crate::types::lz4::{Attempts, Lz4, Packing};
 use crate::types::packed::{self, Item};
 use crate::types::scratch::{Scratch, with_scratch};
 
-/// How many nodes at either end are left uncompressed as the list grows (`list-compress-depth`); what is between them is compressed,
-/// where that saves memory. A compressed node that comes near an end again stays so until it becomes the end or is changed.
+/// The number of nodes at each end that stay uncompressed as the list grows (`list-compress-depth`). Nodes between them
+/// are compressed if that saves memory. A compressed node that gets near an end again stays compressed until it becomes
+/// the end buffer or is edited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlainEnds {
     /// Nothing is compressed.
     All,
-    /// At least 1: the runs at the very ends are always plain.
+    /// At least 1, because the end buffers are never compressed.
     Nodes(u32),
 }
 
 impl PlainEnds {
-    /// What is good for a cache: 32 KiB at either end stay fast, the middle of a long list is cold. At least two nodes: with one,
-    /// pushing and popping around a node's border would pack and unpack it over and over.
+    /// A depth suited to caches: 32 KiB at each end stay fast, and the middle of a long list is cold. It must be at
+    /// least two nodes, or pushing and popping around a node boundary would compress and decompress repeatedly.
     pub const COLD_MIDDLE: PlainEnds = PlainEnds::Nodes(16);
 
-    /// `list-compress-depth` as it is written, 0 for no compression.
+    /// Converts the value of `list-compress-depth`, where 0 disables compression.
     pub fn from_directive(depth: u32) -> PlainEnds {
         if depth == 0 { PlainEnds::All } else { PlainEnds::Nodes(depth) }
     }
 }
 
-/// A list of more than this fills pages of the allocator by itself: moving it would take long, and gain little.
+/// Maximum size of a list that is defragmented. A larger one fills allocator pages by itself, so moving it would be
+/// slow and gain little.
 const MOVED_BYTES: usize = 128 << 10;
 
 /// A large list.
@@ -82,7 +85,7 @@ impl List {
         }
     }
 
-    /// A copy of a compact list.
+    /// Builds a full list from a compact one.
     pub fn from_compact(compact: &[u8], plain_ends: PlainEnds) -> List {
         let mut list = List::new(plain_ends);
         packed::items(compact::run(compact)).for_each(|item| list.push_item(Side::Back, item));
@@ -99,17 +102,17 @@ impl List {
         self.len() == 0
     }
 
-    /// Nodes, the runs at the ends included: [`List::runs`] visits as many.
+    /// Returns the number of nodes, including non-empty end buffers. [`List::runs`] visits this many runs.
     pub fn nodes(&self) -> u64 {
         u64::from(!self.front.is_empty()) + self.middle.sum().nodes + u64::from(!self.back.is_empty())
     }
 
-    /// Memory that hangs off the list.
+    /// Returns the list's heap size.
     pub fn heap_bytes(&self) -> usize {
         self.front.heap_bytes() + self.back.heap_bytes() + self.middle.heap_bytes() as usize
     }
 
-    /// Moves what stands alone in memory, of a list that is not very long; how many bytes.
+    /// Reallocates the parts that are on sparse pages, unless the list is very large. Returns the bytes moved.
     pub fn relocate(&mut self) -> usize {
         if self.heap_bytes() > MOVED_BYTES {
             return 0;
@@ -117,20 +120,20 @@ impl List {
         self.front.relocate() + self.middle.relocate() + self.back.relocate()
     }
 
-    /// Bytes of the elements, packed and not compressed.
+    /// Returns the packed, uncompressed size of the elements.
     #[inline]
     pub fn packed_bytes(&self) -> u64 {
         (self.front.run().len() + self.back.run().len()) as u64 + self.middle.sum().run_bytes
     }
 
-    /// What a listpack of all elements takes.
+    /// Returns the size that the list would have as a Redis listpack.
     #[inline]
     pub fn listpack_bytes(&self) -> u64 {
         let at_ends = self.front.tally().excess + self.back.tally().excess;
         self.packed_bytes() + self.middle.sum().excess + u64::from(at_ends) + LISTPACK_FRAME_BYTES
     }
 
-    /// Whether it has become small enough to be a compact list.
+    /// Returns whether the list is small enough for the compact encoding.
     #[inline]
     pub fn may_be_compact(&self) -> bool {
         self.encoding == Encoding::Listpack
@@ -138,7 +141,7 @@ impl List {
             && self.len() <= u16::MAX.into()
     }
 
-    /// Writes it as a compact list, which it may be.
+    /// Writes the list in the compact encoding. [`List::may_be_compact`] must be true.
     pub fn write_compact(&self, out: &mut Vec<u8>) {
         debug_assert!(self.may_be_compact());
         compact::begin(out, self.packed_bytes() as usize);
@@ -153,7 +156,7 @@ impl List {
         self.encoding
     }
 
-    /// To be told before elements are added or one is replaced: the bytes of the new texts and their number.
+    /// Updates the reported encoding. Call it before adding or replacing elements, with their total length and count.
     #[inline]
     pub fn before_growing(&mut self, limit: Limit, text_bytes: u64, count: u64) {
         if self.encoding == Encoding::Listpack
@@ -163,7 +166,7 @@ impl List {
         }
     }
 
-    /// To be told when elements were removed or one was replaced.
+    /// Updates the reported encoding. Call it after removing or replacing elements.
     #[inline]
     pub fn after_shrinking(&mut self, limit: Limit) {
         if self.encoding == Encoding::Quicklist && limit.is_within_half(self.listpack_bytes(), self.len()) {
@@ -171,18 +174,19 @@ impl List {
         }
     }
 
-    /// Settles the encoding of a list that was loaded.
+    /// Sets the reported encoding of a newly loaded list.
     pub fn after_loading(&mut self, limit: Limit) {
         let exceeded = limit.is_exceeded(self.listpack_bytes(), self.len());
         self.encoding = if exceeded { Encoding::Quicklist } else { Encoding::Listpack };
     }
 
-    /// Takes effect as nodes are made or changed.
+    /// Sets the compression depth, which applies to nodes as they are created or edited.
     pub fn set_plain_ends(&mut self, plain_ends: PlainEnds) {
         self.plain_ends = plain_ends;
     }
 
-    /// Frees about `budget` elements. Whether more are left; the list is of no other use from the first call on.
+    /// Frees about `budget` elements, and returns whether more remain. After the first call, the list must not be used
+    /// for anything else.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.front = End::default();
         self.back = End::default();
@@ -214,7 +218,8 @@ impl List {
         }
     }
 
-    /// Makes a node of the run at the end; of a large element as well, and then there is nothing left to push.
+    /// Seals the end buffer into a node to make room for `item`. An oversized item is pushed as its own node. Returns
+    /// whether the caller must still push the item.
     #[cold]
     fn make_room(&mut self, side: Side, item: Item<'_>) -> bool {
         with_scratch(|scratch| {
@@ -229,7 +234,7 @@ impl List {
         })
     }
 
-    /// Makes a node of the run at the end.
+    /// Moves the contents of an end buffer into a new node.
     fn seal(&mut self, side: Side, lz4: &mut Lz4) {
         let mut end = std::mem::take(self.end(side));
         if !end.is_empty() {
@@ -239,16 +244,16 @@ impl List {
         *self.end(side) = end;
     }
 
-    /// Puts a node to an end of the middle, and compresses the one that is now too far from there.
+    /// Adds a node at one end of the middle part, and compresses the node that this pushes past the compression depth.
     fn push_node(&mut self, side: Side, run: &[u8], tally: Tally, lz4: &mut Lz4) {
         let depth = match self.plain_ends {
             PlainEnds::All => None,
-            // The run at the end is the first of the plain ones.
+            // The end buffer counts as the first uncompressed node.
             PlainEnds::Nodes(nodes) => Some(u64::from(nodes.max(1)) - 1),
         };
         let nodes = self.middle.sum().nodes;
         self.middle.push(side, Node::new(run, tally, Packing::Plain, lz4));
-        // As far from the other end.
+        // The node must also be at least `depth` from the other end.
         let Some(depth) = depth.filter(|depth| nodes >= 2 * depth) else { return };
         if self.attempts.next() == Packing::Plain {
             return;
@@ -267,7 +272,7 @@ impl List {
         });
     }
 
-    /// Pops an element and hands it to `take`; `None` if there is none.
+    /// Pops an element and passes it to `take`. Returns `None` if the list is empty.
     #[inline]
     pub fn pop<R>(&mut self, side: Side, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         match side {
@@ -277,7 +282,7 @@ impl List {
         }
     }
 
-    /// Pops where the run at that end is empty.
+    /// Pops when the end buffer on that side is empty.
     #[cold]
     fn pop_beyond_end<R>(&mut self, side: Side, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         let Some(node) = self.middle.pop(side) else { return self.pop_from_other_end(side, take) };
@@ -295,10 +300,10 @@ impl List {
         })
     }
 
-    /// Pops where the run at the other end is all there is.
+    /// Pops when only the opposite end buffer has elements.
     fn pop_from_other_end<R>(&mut self, side: Side, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         match side {
-            // A run at the back can do that as it is.
+            // The back buffer can pop from its front directly.
             Side::Front => self.back.pop_front(take),
             Side::Back => {
                 std::mem::swap(&mut self.front, &mut self.back);
@@ -307,7 +312,7 @@ impl List {
         }
     }
 
-    /// Hands an element to `take`; `None` if there is none.
+    /// Passes the element at `index` to `take`. Returns `None` if there is none.
     #[inline]
     pub fn get<R>(&self, index: u64, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         let Some(beyond_front) = index.checked_sub(self.front.count()) else {
@@ -324,8 +329,8 @@ impl List {
         with_scratch(|scratch| run::get(node.run(&mut scratch.raw), offset as usize).map(take))
     }
 
-    /// Visits the packed runs that make up the list, each with the index of its first element: forwards from the one with the element
-    /// `skip`, or backwards from the one with the element that has `skip` behind it.
+    /// Visits the list's packed runs, each with the index of its first element. Starts from `side`, at the run that
+    /// contains the element `skip` positions from that side.
     pub fn runs<F>(&self, side: Side, skip: u64, mut visit: F) -> ControlFlow<()>
     where
         F: FnMut(&[u8], u64) -> ControlFlow<()>,
@@ -333,7 +338,7 @@ impl List {
         with_scratch(|scratch| self.runs_with(side, skip, &mut scratch.raw, |run, _, first| visit(run, first)))
     }
 
-    /// [`List::runs`] with the number of elements, unpacking to `room`.
+    /// Like [`List::runs`], but also passes each run's element count, and decompresses into `room`.
     fn runs_with<F>(&self, side: Side, skip: u64, room: &mut Vec<u8>, mut visit: F) -> ControlFlow<()>
     where
         F: FnMut(&[u8], u64, u64) -> ControlFlow<()>,
@@ -362,7 +367,7 @@ impl List {
         ControlFlow::Continue(())
     }
 
-    /// Visits elements with their indexes: forwards from index `skip`, or backwards having passed over the last `skip`.
+    /// Visits elements with their indexes, starting from `side` after skipping `skip` elements.
     pub fn visit<F>(&self, side: Side, skip: u64, mut each: F) -> ControlFlow<()>
     where
         F: FnMut(u64, Item<'_>) -> ControlFlow<()>,
@@ -376,7 +381,7 @@ impl List {
         })
     }
 
-    /// Hands `count` elements to `each`: forwards from index `skip`, or backwards having passed over the last `skip`.
+    /// Calls `each` for `count` elements, starting from `side` after skipping `skip` elements.
     pub fn range(&self, side: Side, skip: u64, count: u64, mut each: impl FnMut(Item<'_>)) {
         let mut left = count;
         if left == 0 {
@@ -389,7 +394,7 @@ impl List {
         });
     }
 
-    /// Visits the indexes of elements equal to a text, from a side, among the first `max_compared` from there.
+    /// Visits the indexes of elements equal to `text`, among the first `max_compared` elements from `side`.
     pub fn matches<F>(&self, text: &[u8], side: Side, max_compared: u64, each: F) -> ControlFlow<()>
     where
         F: FnMut(u64) -> ControlFlow<()>,
@@ -400,7 +405,7 @@ impl List {
         })
     }
 
-    /// [`List::matches`] of the scratch room's needle, having passed over `skip` elements.
+    /// Like [`List::matches`], but searches for `scratch.needle` and skips `skip` elements first.
     fn matches_from<F>(
         &self,
         side: Side,
@@ -432,7 +437,7 @@ impl List {
         })
     }
 
-    /// The first element from a side that equals a text.
+    /// Returns the index of the element nearest to `side` that equals `text`.
     pub fn find(&self, text: &[u8], side: Side) -> Option<u64> {
         let mut found = None;
         let _ = self.matches(text, side, u64::MAX, |index| {
@@ -448,7 +453,7 @@ fn encode_needle(needle: &mut Vec<u8>, text: &[u8]) {
     packed::push(needle, text);
 }
 
-/// How many of a run's elements are among the `skip` that are passed over.
+/// Returns how many of the `skip` skipped elements fall within this run.
 fn skip_in_run(side: Side, skip: u64, len: u64, first: u64, count: u64) -> usize {
     let passed = match side {
         Side::Front => first,

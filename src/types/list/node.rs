@@ -1,10 +1,10 @@
-//! A node of a large list: some elements that do not change, packed and perhaps compressed, shared by all copies of the list.
+//! A node of a large list: an immutable packed run, optionally compressed, shared by all clones of the list.
 //!
 //! Invariants
-//! - a node has at least one element, and at most [`NODE_BYTES`] uncompressed unless it has only one
-//! - a compressed node takes less memory than it would otherwise
+//! - A node has at least one element. With more than one, its uncompressed size is at most [`NODE_BYTES`].
+//! - A node is compressed only if that saves memory.
 //!
-//! Knows nothing of the node's place in a list.
+//! Knows nothing about its position in a list.
 
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use super::run::Tally;
 use crate::base::memory::is_sparse;
 use crate::types::lz4::{self, Lz4, Packing};
 
-/// Most bytes of a node of several elements: with the two counters in front an allocation of 2 KiB. Smaller would cost more for the
-/// node itself, larger makes unpacking and copying a node slower.
+/// Maximum size of a node with several elements. With the `Arc`'s counters, the allocation is 2 KiB. Smaller nodes have
+/// more overhead, and larger ones are slower to decompress and copy.
 pub const NODE_BYTES: usize = if cfg!(test) { 64 } else { 2048 - COUNTER_BYTES };
 
-/// What an `Arc` keeps in front.
+/// Size of an `Arc`'s reference counts.
 const COUNTER_BYTES: usize = 16;
 
 #[derive(Clone, Debug)]
 pub struct Node {
     data: Arc<[u8]>,
-    /// Bytes of the run, uncompressed.
+    /// Uncompressed size of the run.
     run_bytes: u32,
     tally: Tally,
     packing: Packing,
@@ -37,11 +37,11 @@ impl Node {
             Some(packed) => (packed, Packing::Compressed),
             None => (run, Packing::Plain),
         };
-        let run_bytes = u32::try_from(run.len()).unwrap_or_else(|_| panic!("an element of {} bytes", run.len()));
+        let run_bytes = u32::try_from(run.len()).unwrap_or_else(|_| panic!("element too large: {} bytes", run.len()));
         Self { data: data.into(), run_bytes, tally, packing }
     }
 
-    /// The elements, unpacked to `room` if need be.
+    /// Returns the packed elements, decompressing into `room` if necessary.
     #[inline]
     pub fn run<'a>(&'a self, room: &'a mut Vec<u8>) -> &'a [u8] {
         match self.packing {
@@ -64,13 +64,13 @@ impl Node {
         self.run_bytes as usize
     }
 
-    /// Whether it is a single element that is too large to stand with others.
+    /// Returns whether the node is a single element larger than [`NODE_BYTES`].
     #[inline]
     pub fn is_large(&self) -> bool {
         self.run_bytes() > NODE_BYTES
     }
 
-    /// Moves the elements if they stand alone in memory, and are shared with no copy of the list; how many bytes.
+    /// Reallocates the data if it is unshared and on a sparse page. Returns the bytes moved.
     pub fn relocate(&mut self) -> usize {
         if !self.data.first().is_some_and(is_sparse) || Arc::get_mut(&mut self.data).is_none() {
             return 0;
@@ -91,15 +91,15 @@ impl Node {
     }
 }
 
-/// What is counted of any number of nodes.
+/// Totals over any number of nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
     pub elements: u64,
     pub nodes: u64,
     pub heap_bytes: u64,
-    /// The elements, not compressed.
+    /// Uncompressed size of the elements.
     pub run_bytes: u64,
-    /// Bytes that a listpack takes more.
+    /// Additional bytes that a Redis listpack would need.
     pub excess: u64,
 }
 
@@ -153,7 +153,7 @@ impl std::iter::Sum for Sum {
     }
 }
 
-/// What mimalloc takes for an allocation: beyond 64 bytes there are four sizes to each doubling.
+/// Returns mimalloc's allocation size for `bytes`. Above 64 bytes there are four size classes per doubling.
 pub fn allocated_bytes(bytes: usize) -> usize {
     if bytes <= 64 {
         return bytes.next_multiple_of(8);

@@ -1,28 +1,28 @@
-//! What lists do with one packed run, be it a whole small list or a node of a large one.
+//! List operations on one packed run, which is either a whole small list or a node of a large one.
 //!
-//! Reads take a run; changes append the changed run to `out`, which they do not clear. An element is found by walking from the front,
-//! so a run is kept small: [`MAX_RUN_BYTES`] where it holds more than one element.
+//! Read functions take a run. Write functions append the new run to `out` without clearing it. Finding an element scans
+//! from the front, so runs stay small: at most [`MAX_RUN_BYTES`] unless they hold a single element.
 
 use std::ops::{Add, AddAssign, ControlFlow, Sub, SubAssign};
 
 use super::encoding::entry_len;
 use crate::types::packed::{self, Item};
 
-/// Most bytes of a run of several elements: where each begins is kept in 16 bits.
+/// Maximum size of a run with several elements, because element offsets are stored in 16 bits.
 pub const MAX_RUN_BYTES: usize = u16::MAX as usize;
 
-/// The end of a list that something starts from.
+/// The end of a list at which an operation starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Front,
     Back,
 }
 
-/// What is counted of each run.
+/// The element count and listpack overhead of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     pub count: u32,
-    /// Bytes that a listpack of Redis takes more for the elements than the run does; it never takes fewer.
+    /// Additional bytes that the elements would need in a Redis listpack, which is never smaller than the run.
     pub excess: u32,
 }
 
@@ -32,7 +32,7 @@ impl Tally {
         Self { count: 1, excess: (entry_len(item) - item.encoded_len() as u64) as u32 }
     }
 
-    /// That of so many equal elements.
+    /// Returns the tally of `count` copies of `item`.
     pub fn of_copies(item: Item<'_>, count: u32) -> Self {
         Self { count, excess: Self::of(item).excess * count }
     }
@@ -74,9 +74,9 @@ impl SubAssign for Tally {
     }
 }
 
-/// Bytes of the element that begins there, which is not decoded; `None` at the end of the run.
+/// Returns the size of the element at offset `at` without decoding it, or `None` at the end of the run.
 ///
-/// Walking a run is a chain of loads, each of which waits for this.
+/// Scanning a run is a chain of dependent loads, so this function is on the critical path.
 #[inline]
 fn width_at(run: &[u8], at: usize) -> Option<usize> {
     const LONG_STRING: usize = 254;
@@ -94,7 +94,7 @@ fn width_at(run: &[u8], at: usize) -> Option<usize> {
     })
 }
 
-/// Where the element of that index begins; the end of the run if there is none.
+/// Returns the offset of the element at `index`, or the run's length if there is none.
 #[inline]
 pub fn offset_of(run: &[u8], index: usize) -> usize {
     let mut at = 0;
@@ -105,10 +105,10 @@ pub fn offset_of(run: &[u8], index: usize) -> usize {
     at
 }
 
-/// An encoded element that is looked for.
+/// An encoded element to search for.
 struct Needle<'a> {
     encoded: &'a [u8],
-    /// Its last eight bytes, those missing 0, and where in it they begin: what tells it from most others of its length at one glance.
+    /// The last eight bytes, zero-padded. One comparison of these rejects most other elements of the same length.
     tail: u64,
     tail_mask: u64,
     tail_at: usize,
@@ -123,7 +123,8 @@ impl<'a> Needle<'a> {
         Needle { encoded, tail: u64::from_le_bytes(tail), tail_mask, tail_at }
     }
 
-    /// Whether it is what begins there: no encoding is the beginning of another.
+    /// Returns whether the element at `at` equals the needle. A prefix check suffices, since no encoding is a prefix of
+    /// another.
     #[inline]
     fn is_at(&self, run: &[u8], at: usize) -> bool {
         if let Some(bytes) = run[at..].get(self.tail_at..).and_then(|tail| tail.first_chunk::<8>())
@@ -135,13 +136,13 @@ impl<'a> Needle<'a> {
     }
 }
 
-/// The element of that index.
+/// Returns the element at `index`.
 #[inline]
 pub fn get(run: &[u8], index: usize) -> Option<Item<'_>> {
     packed::first(&run[offset_of(run, index)..]).map(|(item, _)| item)
 }
 
-/// Where each element begins.
+/// Fills `starts` with the offset of each element.
 pub fn starts_into(run: &[u8], starts: &mut Vec<u16>) {
     starts.clear();
     let mut at = 0;
@@ -152,7 +153,7 @@ pub fn starts_into(run: &[u8], starts: &mut Vec<u16>) {
     }
 }
 
-/// Visits elements with their indexes: forwards from index `skip`, or backwards having left out the last `skip`.
+/// Visits elements with their indexes, starting from `side` after skipping `skip` elements.
 #[inline]
 pub fn visit<F>(run: &[u8], side: Side, skip: usize, starts: &mut Vec<u16>, mut each: F) -> ControlFlow<()>
 where
@@ -175,7 +176,7 @@ where
     }
 }
 
-/// Like [`visit`], but only of the elements whose encoding is `needle`, and without decoding.
+/// Like [`visit`], but visits only the indexes of elements encoded as `needle`, without decoding.
 #[inline]
 pub fn visit_matches<F>(
     run: &[u8],
@@ -214,7 +215,7 @@ where
     }
 }
 
-/// Puts an element before that of the index, or at the end.
+/// Inserts an element before `index`, which may equal the length.
 pub fn insert(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) {
     let at = offset_of(run, index);
     out.reserve(run.len() + item.encoded_len());
@@ -223,7 +224,7 @@ pub fn insert(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&run[at..]);
 }
 
-/// Replaces the element of that index, which must be there. Returns the tally of the old one.
+/// Replaces the element at `index`, which must exist. Returns the old element's tally.
 pub fn set(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) -> Tally {
     let at = offset_of(run, index);
     let (old, width) = packed::first(&run[at..]).unwrap_or_else(|| panic!("no element {index}"));
@@ -234,10 +235,10 @@ pub fn set(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) -> Tally
     Tally::of(old)
 }
 
-/// Leaves out up to `max` elements whose encoding is `needle`, those nearest the side first. Returns how many.
+/// Removes up to `max` elements encoded as `needle`, starting from `side`. Returns how many it removed.
 pub fn remove(run: &[u8], needle: &[u8], side: Side, max: usize, starts: &mut Vec<u16>, out: &mut Vec<u8>) -> usize {
     out.reserve(run.len());
-    // From the back, as many matches as are too many are kept from the front.
+    // To remove from the back, scan forwards and keep the first matches that exceed `max`.
     let mut keep = match side {
         Side::Front => 0,
         Side::Back => count_matches(run, needle, starts).saturating_sub(max),
@@ -272,7 +273,7 @@ fn count_matches(run: &[u8], needle: &[u8], starts: &mut Vec<u16>) -> usize {
     count
 }
 
-/// Cuts a run into pieces of at most `max_bytes`, where an element is not larger than that alone. Two pieces are about equal.
+/// Splits a run into pieces of at most `max_bytes`, except for single larger elements. A split into two is about even.
 pub fn pieces<'a>(run: &'a [u8], max_bytes: usize, mut each: impl FnMut(&'a [u8], Tally)) {
     let half = if run.len() <= max_bytes { usize::MAX } else { run.len() / 2 };
     let (mut from, mut at, mut tally) = (0, 0, Tally::default());

@@ -1,4 +1,4 @@
-//! Lists against `VecDeque`: small nodes, so that splitting, joining and compressing happen all the time.
+//! Model tests of lists against `VecDeque`. Nodes are tiny in tests, so splits, joins and compression are frequent.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -28,7 +28,7 @@ fn side() -> impl Strategy<Value = Side> {
     prop_oneof![Just(Side::Front), Just(Side::Back)]
 }
 
-/// Few different texts, so that some are found more than once; of all length classes.
+/// Generates texts of all length classes, from a small set so that duplicates occur.
 fn text() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         6 => (0..6i64).prop_map(|number| number.to_string().into_bytes()),
@@ -76,7 +76,7 @@ fn model_pop(model: &mut Model, side: Side) -> Option<Vec<u8>> {
     }
 }
 
-/// A removal of all of it is written as 0, as in LREM.
+/// Converts an LREM count, where 0 means all.
 fn most(max: u8) -> usize {
     if max == 0 { usize::MAX } else { usize::from(max) }
 }
@@ -108,7 +108,7 @@ fn take_step(list: &mut List, model: &mut Model, step: &Step) {
         Step::Trim(from, to) => {
             let (from, to) = (from.index(model.len() + 1), to.index(model.len() + 1));
             let (from, to) = (from.min(to), from.max(to));
-            // A few at the ends only: the list is to grow.
+            // Trim only a few elements at the ends, so that the list keeps growing.
             let (from, to) = if to - from > 10 { (from / 4, model.len() - (model.len() - to) / 4) } else { (from, to) };
             let mut debris = list.trim(from as u64..to as u64);
             while debris.drop_some(3) {}
@@ -196,7 +196,7 @@ proptest! {
             check_reads(&list, &model, index.index(model.len() + 3), text, *count);
         }
         forks.iter().for_each(|(list, model)| check(list, model));
-        // Freed little by little, while others share it.
+        // Free the list incrementally while clones share its nodes.
         while list.drop_some(2) {}
         forks.iter().for_each(|(list, model)| check(list, model));
     }

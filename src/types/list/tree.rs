@@ -1,17 +1,20 @@
-//! The nodes of a large list in order, found by the number of elements or of nodes in front of them.
+//! The counted B+ tree that holds the nodes of a large list in order, indexed by element or node position.
 //!
-//! A B+ tree that knows of each branch what is under it. A copy shares all of it; a change copies what is on its path, if shared:
-//! some 30 pointers a level.
+//! Each branch stores the totals of its subtree. A clone shares the whole tree, and a write copies the shared branches
+//! on its path, about 30 pointers per level.
 //!
 //! Invariants
-//! - all nodes are at the same depth; a branch has 1 to [`MAX_CHILDREN`] children; a root of branches has at least two
-//! - a branch's sum is that of its children
-//! - depth grows only when a root is full: finding and changing takes time logarithmic in the most nodes there ever were
+//! - All nodes are at the same depth. A branch has 1 to [`MAX_CHILDREN`] children, and a root of branches has at least
+//!   two.
+//! - A branch's totals are the sum of its children's.
+//! - The depth grows only when the root is full, so lookups and edits take time logarithmic in the peak number of
+//!   nodes.
 //!
-//! There is no least number of children, so cutting a tree in two needs no repair; neighbours that become small are joined. Knows nothing
-//! of what is in the nodes.
+//! There is no minimum fill, so splitting a tree needs no rebalancing. Small neighbours are joined. Knows nothing about
+//! the contents of nodes.
 //!
-//! Separate from the other ordered containers: it has no keys, is searched by counts alone, and can be cut in two at any node.
+//! Separate from the other ordered containers because it has no keys, is searched only by counts, and can be split at
+//! any node.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -20,11 +23,11 @@ use super::node::{Node, Sum, allocated_bytes};
 use super::run::Side;
 use crate::base::memory;
 
-/// With two to spare, the children of a branch are 1 KiB of nodes.
+/// Maximum children per branch. With two spare slots, an array of nodes takes 1 KiB.
 const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 30 };
-/// A change makes at most two children more of one.
+/// Capacity of a child array. One edit adds at most two children.
 const CHILDREN_ROOM: usize = MAX_CHILDREN + 2;
-/// A branch that has become this small is joined with a neighbour, if that leaves room for more.
+/// A branch with at most this many children is joined with a neighbour, if the result leaves spare room.
 const SMALL_CHILDREN: usize = MAX_CHILDREN / 4;
 const MAX_JOINED_CHILDREN: usize = MAX_CHILDREN * 3 / 4;
 
@@ -35,7 +38,7 @@ enum Children {
 }
 
 impl Clone for Children {
-    /// With room for more, since a copy is made to be changed.
+    /// Clones with spare capacity, because a clone is made in order to be modified.
     fn clone(&self) -> Children {
         match self {
             Children::Nodes(nodes) => Children::Nodes(filled(nodes.iter().cloned())),
@@ -64,7 +67,7 @@ impl Branch {
     }
 }
 
-/// What positions count.
+/// The unit in which a position is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum By {
     Element,
@@ -81,7 +84,7 @@ impl By {
     }
 }
 
-/// Where in the tree a change is: what grows at an end leaves full branches behind.
+/// Where in the tree an edit happens. Splits at either end leave full branches.
 #[derive(Clone, Copy)]
 enum ChangeSite {
     Before,
@@ -103,21 +106,21 @@ impl Tree {
         self.root.is_none()
     }
 
-    /// Memory of nodes and tree: what branches take is estimated.
+    /// Returns the heap size of the nodes plus an estimate for the branches.
     pub fn heap_bytes(&self) -> u64 {
         let sum = self.sum();
-        // Branches are two thirds full, or a few only.
+        // Assume that branches are two thirds full. If they are not, there are only a few.
         let of_branches =
             allocated_bytes(CHILDREN_ROOM * size_of::<Node>()) + size_of::<Children>() + 2 * size_of::<usize>();
         sum.heap_bytes + (sum.nodes * 3 / 2).div_ceil(MAX_CHILDREN as u64) * of_branches as u64
     }
 
-    /// Moves what stands alone in memory, and is shared with no copy of the list; how many bytes.
+    /// Reallocates the unshared parts that are on sparse pages. Returns the bytes moved.
     pub fn relocate(&mut self) -> usize {
         self.root.as_mut().map_or(0, Branch::relocate)
     }
 
-    /// The node at a position, and how far into it that is.
+    /// Returns the node at `position` and the offset within it.
     #[inline]
     pub fn find(&self, by: By, position: u64) -> Option<(&Node, u64)> {
         let mut branch = self.root.as_ref()?;
@@ -130,7 +133,7 @@ impl Tree {
         }
     }
 
-    /// Visits nodes and the index of their first element, from the one at `position` on, which counts from that side.
+    /// Visits nodes, each with the index of its first element, starting `position` elements from `side`.
     pub fn walk<F>(&self, side: Side, position: u64, mut visit: F) -> ControlFlow<()>
     where
         F: FnMut(&Node, u64) -> ControlFlow<()>,
@@ -150,15 +153,16 @@ impl Tree {
         self.edit(By::Node, position, |nodes, at, _| nodes.insert(at, node));
     }
 
-    /// Takes the outermost node off.
+    /// Removes and returns the outermost node on `side`.
     pub fn pop(&mut self, side: Side) -> Option<Node> {
         let last = self.sum().nodes.checked_sub(1)?;
         let position = if side == Side::Front { 0 } else { last };
         Some(self.edit(By::Node, position, |nodes, at, _| nodes.remove(at)))
     }
 
-    /// Lets `change` alter the nodes around a position: it gets them, which of them the position is in (one too far at the end of the
-    /// tree), and how far into it that is. It may alter that one and its neighbours, and make them fewer or two more.
+    /// Edits the nodes around `position`. `change` receives the sibling nodes, the index of the node that contains the
+    /// position (one past the last at the end of the tree), and the offset within that node. It may modify that node
+    /// and its neighbours, remove them, or add up to two nodes.
     pub fn edit<R>(&mut self, by: By, position: u64, change: impl FnOnce(&mut Vec<Node>, usize, u64) -> R) -> R {
         let empty = || Branch::of(Children::Nodes(Vec::with_capacity(CHILDREN_ROOM)));
         let root = self.root.get_or_insert_with(empty);
@@ -183,18 +187,18 @@ impl Tree {
         result.unwrap_or_else(|| unreachable!("each edit reaches nodes"))
     }
 
-    /// Cuts the tree at an element that is the first of a node, and returns what comes from there on.
+    /// Splits the tree at `element`, which must start a node, and returns the part from that element onwards.
     pub fn split_off(&mut self, element: u64) -> Tree {
         let Some(root) = self.root.take() else { return Tree::default() };
-        let (before, behind) = cut(root, element);
-        let mut rest = Tree { root: behind };
+        let (before, after) = cut(root, element);
+        let mut rest = Tree { root: after };
         self.root = before;
         self.rebalance_root();
         rest.rebalance_root();
         rest
     }
 
-    /// Keeps the invariants of the root.
+    /// Collapses a root with a single branch, and removes an empty root.
     fn rebalance_root(&mut self) {
         while let Some(root) = &self.root {
             match &*root.children {
@@ -205,9 +209,10 @@ impl Tree {
         }
     }
 
-    /// Frees nodes of about `budget` elements, any of them. Whether more are left.
+    /// Frees nodes holding about `budget` elements, in no particular order. Returns whether more remain.
     ///
-    /// The tree is of no other use from then on, since its sums are no longer right. What other copies share is left to them.
+    /// Afterwards the totals are wrong, so the tree must not be used for anything else. Nodes shared with clones are
+    /// left to those.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         let mut budget = budget as u64;
         drop(self.root.take_if(|root| shed(root, &mut budget)));
@@ -250,7 +255,7 @@ impl Children {
         }
     }
 
-    /// Takes the children of a neighbour behind its own.
+    /// Appends the children of the right neighbour.
     fn append(&mut self, other: Children) {
         match (self, other) {
             (Children::Nodes(own), Children::Nodes(mut other)) => own.append(&mut other),
@@ -275,7 +280,7 @@ impl Branch {
         }
     }
 
-    /// Splits one that has too many children, and returns the upper part.
+    /// Splits an overfull branch and returns the upper part.
     fn split(&mut self, place: ChangeSite) -> Branch {
         let at = match place {
             ChangeSite::Before => self.len() - MAX_CHILDREN,
@@ -297,14 +302,14 @@ fn sum_of(nodes: &[Node]) -> Sum {
     nodes.iter().map(Node::sum).sum()
 }
 
-/// Children with room for more.
+/// Collects children into a vector with spare capacity.
 fn filled<T>(children: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut all = Vec::with_capacity(CHILDREN_ROOM);
     all.extend(children);
     all
 }
 
-/// What has a sum.
+/// A node or branch whose size can be measured.
 trait Child {
     fn measure(&self, by: By) -> u64;
 }
@@ -326,7 +331,7 @@ impl Child for Branch {
     }
 }
 
-/// Which child the position is in; the position becomes one within that.
+/// Returns the child that contains `position`, and makes `position` relative to that child.
 #[inline]
 fn seek<K: Child>(children: &[K], by: By, position: &mut u64) -> Option<usize> {
     for (at, child) in children.iter().enumerate() {
@@ -341,7 +346,7 @@ fn seek<K: Child>(children: &[K], by: By, position: &mut u64) -> Option<usize> {
 
 type Change<'a> = &'a mut dyn FnMut(&mut Vec<Node>, usize, u64);
 
-/// Changes nodes below a branch, and repairs all below it but not itself.
+/// Edits the nodes under `branch` and rebalances its descendants, but not `branch` itself.
 fn edit(branch: &mut Branch, by: By, position: u64, place: ChangeSite, change: Change<'_>) {
     let mut rest = position;
     match Arc::make_mut(&mut branch.children) {
@@ -353,7 +358,7 @@ fn edit(branch: &mut Branch, by: By, position: u64, place: ChangeSite, change: C
             branch.sum += sum_of(&nodes[from..to + nodes.len() - len]);
         }
         Children::Branches(branches) => {
-            // Behind the end is at the end of the last.
+            // A position past the end maps to the end of the last branch.
             let at = seek(branches, by, &mut rest).unwrap_or_else(|| {
                 rest = u64::MAX;
                 branches.len() - 1
@@ -366,7 +371,7 @@ fn edit(branch: &mut Branch, by: By, position: u64, place: ChangeSite, change: C
     }
 }
 
-/// Splits, joins or removes a branch that has changed.
+/// Splits, joins or removes an edited branch as needed.
 fn repair(branches: &mut Vec<Branch>, at: usize, place: ChangeSite) {
     match branches[at].len() {
         0 => drop(branches.remove(at)),
@@ -392,7 +397,7 @@ fn repair(branches: &mut Vec<Branch>, at: usize, place: ChangeSite) {
     }
 }
 
-/// What is before and what from that element on, which is the first of a node.
+/// Splits a branch into the parts before and from `element`, which must start a node.
 fn cut(branch: Branch, element: u64) -> (Option<Branch>, Option<Branch>) {
     if element == 0 {
         return (None, Some(branch));
@@ -402,7 +407,7 @@ fn cut(branch: Branch, element: u64) -> (Option<Branch>, Option<Branch>) {
     }
     let mut children = Arc::unwrap_or_clone(branch.children);
     let mut rest = element;
-    let behind = match &mut children {
+    let after = match &mut children {
         Children::Nodes(nodes) => {
             let at = seek(nodes, By::Element, &mut rest).unwrap_or(nodes.len());
             debug_assert_eq!(rest, 0);
@@ -412,21 +417,21 @@ fn cut(branch: Branch, element: u64) -> (Option<Branch>, Option<Branch>) {
             let at = seek(branches, By::Element, &mut rest).unwrap_or(branches.len());
             let mut upper = filled(branches.drain(at..));
             if rest > 0 {
-                let (before, behind) = cut(upper.remove(0), rest);
+                let (before, after) = cut(upper.remove(0), rest);
                 branches.extend(before);
-                if let Some(behind) = behind {
-                    upper.insert(0, behind);
+                if let Some(after) = after {
+                    upper.insert(0, after);
                 }
             }
             Children::Branches(upper)
         }
     };
-    (Some(Branch::of(children)), Some(Branch::of(behind)))
+    (Some(Branch::of(children)), Some(Branch::of(after)))
 }
 
 type Visit<'a> = &'a mut dyn FnMut(&Node, u64) -> ControlFlow<()>;
 
-/// `first` is the index of the branch's first element, `skip` how many elements are to be passed over.
+/// Visits a branch's nodes forwards, skipping `skip` elements. `first` is the index of the branch's first element.
 fn walk_forwards(branch: &Branch, skip: u64, mut first: u64, visit: Visit<'_>) -> ControlFlow<()> {
     let mut rest = skip;
     match &*branch.children {
@@ -451,7 +456,7 @@ fn walk_forwards(branch: &Branch, skip: u64, mut first: u64, visit: Visit<'_>) -
     ControlFlow::Continue(())
 }
 
-/// `end` is the index behind the branch's last element, `skip` how many elements are to be passed over, from the back.
+/// Visits a branch's nodes backwards, skipping `skip` elements. `end` is the index after the branch's last element.
 fn walk_backwards(branch: &Branch, mut skip: u64, mut end: u64, visit: Visit<'_>) -> ControlFlow<()> {
     match &*branch.children {
         Children::Nodes(nodes) => {
@@ -481,10 +486,11 @@ fn walk_backwards(branch: &Branch, mut skip: u64, mut end: u64, visit: Visit<'_>
     ControlFlow::Continue(())
 }
 
-/// Frees nodes until the budget is used up. Whether the branch is done with.
+/// Frees nodes until the budget is spent. Returns whether the branch is finished.
 fn shed(branch: &mut Branch, budget: &mut u64) -> bool {
     if Arc::get_mut(&mut branch.children).is_none() {
-        // Shared, until a moment ago at least: just one of those who let go of it at the same time gets it.
+        // The branch was shared a moment ago. If all owners release it concurrently, `into_inner` gives it to exactly
+        // one.
         let shared = std::mem::replace(&mut branch.children, Arc::new(Children::Nodes(Vec::new())));
         *budget = budget.saturating_sub(1);
         match Arc::into_inner(shared) {
@@ -493,7 +499,7 @@ fn shed(branch: &mut Branch, budget: &mut u64) -> bool {
         }
     }
     match Arc::get_mut(&mut branch.children) {
-        None => unreachable!("it is nobody else's"),
+        None => unreachable!("the branch is not shared"),
         Some(Children::Nodes(nodes)) => {
             while *budget > 0 {
                 let Some(node) = nodes.pop() else { return true };

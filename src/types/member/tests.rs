@@ -1,4 +1,4 @@
-//! Elements of every length class, changed, shared between threads and copied.
+//! Tests of set and hash elements of every length class: modification, sharing between threads, and copying.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,30 +1,30 @@
-//! Small sets as a run of bytes: sorted integers (`intset`), or a packed list of members (`listpack`).
+//! The compact encodings of small sets: sorted integers (`intset`), or a packed list of members (`listpack`).
 //!
-//! The first byte tells which:
+//! The first byte selects the encoding:
 //!
-//! | first byte | then |
+//! | first byte | rest |
 //! |---|---|
-//! | 1 | a list: how many members (2 bytes, little endian), the members as a packed run, oldest first |
-//! | 2, 4, 8 | integers of that many bytes each, little endian, ascending |
+//! | 1 | listpack: the member count (2 bytes, little endian), then the members as a packed run, oldest first |
+//! | 2, 4, 8 | intset: integers of that many bytes each, little endian, ascending |
 //!
 //! Invariants
-//! - each member is there once; a run without members is not stored, but is a valid run
-//! - all integers have one width: the largest that any of them ever needed, as in Redis
-//! - what stays compact and what becomes the other form is decided as in Redis 7.2 (`t_set.c`)
+//! - Each member appears once. An empty set is valid but never stored.
+//! - As in Redis, all integers have the same width: the largest that any member has ever needed.
+//! - Conversions between encodings follow Redis 7.2 (`t_set.c`).
 //!
-//! The bytes are this process's own and trusted.
+//! The bytes come from this process and are trusted.
 
 use crate::types::packed::{self, Item, Items};
 
 const LIST: u8 = 1;
-/// First byte and count of a list.
+/// Size of a listpack's header: the encoding byte and the count.
 const LIST_HEAD: usize = 3;
 const INTSET_HEAD: usize = 1;
 const NARROWEST: u8 = 2;
-/// As many as the count of a list can tell.
+/// The largest count that a listpack's header can hold.
 const MOST_LISTED: usize = u16::MAX as usize;
 
-/// Until where sets are compact.
+/// The size limits of compact sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// `set-max-intset-entries`
@@ -41,37 +41,37 @@ impl Default for Limits {
     }
 }
 
-/// What became of a member that was to be added.
+/// The result of adding a member to a compact set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Add {
     Added,
     Present,
-    /// It is not there, and only fits a full set; nothing was changed.
+    /// The member is absent and requires the full encoding. The set is unchanged.
     TooMuch,
 }
 
-/// A set of integers without members.
+/// An empty intset.
 pub const NO_INTEGERS: [u8; INTSET_HEAD] = [NARROWEST];
 
-/// A list without members.
+/// An empty listpack.
 pub const NO_LIST: [u8; LIST_HEAD] = [LIST, 0, 0];
 
-/// A set of integers without members.
+/// Creates an empty intset.
 pub fn intset() -> Vec<u8> {
     NO_INTEGERS.to_vec()
 }
 
-/// A list without members.
+/// Creates an empty listpack.
 pub fn list() -> Vec<u8> {
     NO_LIST.to_vec()
 }
 
-/// Redis's name of the encoding.
+/// Returns the encoding name that OBJECT ENCODING reports.
 pub fn encoding(set: &[u8]) -> &'static str {
     if is_list(set) { "listpack" } else { "intset" }
 }
 
-/// Whether it is a set of integers; else it is a list.
+/// Returns whether the set is an intset rather than a listpack.
 #[inline]
 pub fn is_integers(set: &[u8]) -> bool {
     !is_list(set)
@@ -82,7 +82,7 @@ fn is_list(set: &[u8]) -> bool {
     set[0] == LIST
 }
 
-/// How many members there are.
+/// Returns the number of members.
 #[inline]
 pub fn len(set: &[u8]) -> usize {
     match set[0] {
@@ -95,13 +95,13 @@ fn set_list_len(set: &mut [u8], len: usize) {
     set[1..LIST_HEAD].copy_from_slice(&(len as u16).to_le_bytes());
 }
 
-/// A set of integers as the bytes of an integer, and all integers, little endian and ascending.
+/// Returns an intset's integer width in bytes, and its integers in ascending order, little endian.
 pub fn integer_bytes(set: &[u8]) -> (u8, &[u8]) {
     debug_assert!(is_integers(set));
     (set[0], &set[INTSET_HEAD..])
 }
 
-/// The integer at an index of a run of such.
+/// Returns the integer at `index` of an intset.
 #[inline]
 fn integer(set: &[u8], index: usize) -> i64 {
     let width = usize::from(set[0]);
@@ -114,11 +114,11 @@ fn integer(set: &[u8], index: usize) -> i64 {
     }
 }
 
-/// Where the integer is, or where it would be.
+/// Binary-searches an intset. Returns the integer's index, or `Err` with its insertion point.
 #[inline]
 fn search(set: &[u8], wanted: i64) -> Result<usize, usize> {
     let (mut start, mut count) = (0, len(set));
-    // Without a branch on what is compared: `start` ends at the last integer that is not greater.
+    // Branchless search: `start` ends at the last integer that is not greater than `wanted`.
     while count > 1 {
         let half = count / 2;
         start = if integer(set, start + half) <= wanted { start + half } else { start };
@@ -134,7 +134,7 @@ fn search(set: &[u8], wanted: i64) -> Result<usize, usize> {
     }
 }
 
-/// Where in the bytes the member is in a list.
+/// Returns the byte range of a member in a listpack.
 #[inline]
 fn find_listed(set: &[u8], wanted: Item<'_>) -> Option<std::ops::Range<usize>> {
     let wanted_len = wanted.encoded_len();
@@ -148,7 +148,7 @@ fn find_listed(set: &[u8], wanted: Item<'_>) -> Option<std::ops::Range<usize>> {
     None
 }
 
-/// Where in the bytes the member is.
+/// Returns the byte range of a member.
 #[inline]
 fn find(set: &[u8], member: Item<'_>) -> Option<std::ops::Range<usize>> {
     if is_list(set) {
@@ -169,7 +169,7 @@ pub fn contains(set: &[u8], member: Item<'_>) -> bool {
     find(set, member).is_some()
 }
 
-/// Adds a member if the set stays compact with it. Integers become a list when the first text comes.
+/// Adds a member if the set can stay compact. The first non-integer converts an intset to a listpack.
 pub fn add(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> Add {
     match member {
         _ if is_list(set) => add_listed(set, member, limits),
@@ -186,7 +186,7 @@ pub fn add(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> Add {
     }
 }
 
-/// Whether a list of that many members may take one more, with texts of that length.
+/// Returns whether a listpack with `len` members can take another one of length `text_len`.
 fn fits_list(len: usize, text_len: usize, limits: &Limits) -> bool {
     len < limits.listpack_entries.min(MOST_LISTED) && text_len <= limits.listpack_value
 }
@@ -202,7 +202,7 @@ fn add_listed(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> Add {
     Add::Added
 }
 
-/// Puts a member at the end of a list.
+/// Appends a member to a listpack.
 fn append(set: &mut Vec<u8>, member: Item<'_>) {
     packed::push_item(set, member);
     let added = len(set) + 1;
@@ -237,7 +237,7 @@ fn width_of(number: i64) -> u8 {
     }
 }
 
-/// The same integers with more bytes each.
+/// Returns a copy of an intset with a larger integer width.
 fn widened(set: &[u8], width: u8) -> Vec<u8> {
     let count = len(set);
     let mut wide = Vec::with_capacity(INTSET_HEAD + (count + 1) * usize::from(width));
@@ -248,13 +248,13 @@ fn widened(set: &[u8], width: u8) -> Vec<u8> {
     wide
 }
 
-/// Length of the longest integer's text; that of the least or the greatest.
+/// Returns the length of the longest integer's text, which belongs to the minimum or the maximum.
 fn longest_text(set: &[u8]) -> usize {
     let Some(last) = len(set).checked_sub(1) else { return 0 };
     [0, last].map(|index| Item::Int(integer(set, index)).text_len()).into_iter().max().unwrap_or(0)
 }
 
-/// Integers as a list. The limits hold for it.
+/// Converts an intset to a listpack. The caller has checked the limits.
 fn to_list(set: &[u8]) -> Vec<u8> {
     let mut list = list();
     members(set).for_each(|member| packed::push_item(&mut list, member));
@@ -262,7 +262,8 @@ fn to_list(set: &[u8]) -> Vec<u8> {
     list
 }
 
-/// A list of integers alone as sorted integers; any other run as it is. Redis does so with the result of SINTERSTORE.
+/// Converts a listpack that holds only integers to an intset, as Redis does for the result of SINTERSTORE. Leaves other
+/// sets unchanged.
 pub fn to_integers(set: &mut Vec<u8>, limits: &Limits) {
     if !is_list(set) || len(set) > limits.intset_entries {
         return;
@@ -279,7 +280,7 @@ pub fn to_integers(set: &mut Vec<u8>, limits: &Limits) {
     integers.iter().for_each(|number| set.extend_from_slice(&number.to_le_bytes()[..usize::from(width)]));
 }
 
-/// Takes a member out. Whether it was there.
+/// Removes a member, and returns whether it was present.
 pub fn remove(set: &mut Vec<u8>, member: Item<'_>) -> bool {
     let Some(range) = find(set, member) else { return false };
     remove_range(set, range);
@@ -294,7 +295,7 @@ fn remove_range(set: &mut Vec<u8>, range: std::ops::Range<usize>) {
     set.drain(range);
 }
 
-/// The member at an index, in the order of [`members`]; lists are walked to it.
+/// Returns the member at `index`, in the order of [`members`]. Takes linear time for a listpack.
 pub fn nth(set: &[u8], index: usize) -> Option<Item<'_>> {
     if is_list(set) {
         packed::items(&set[LIST_HEAD..]).nth(index)
@@ -303,14 +304,14 @@ pub fn nth(set: &[u8], index: usize) -> Option<Item<'_>> {
     }
 }
 
-/// Takes the member at an index out. Whether there was one.
+/// Removes the member at `index`, and returns whether there was one.
 pub fn remove_nth(set: &mut Vec<u8>, index: usize) -> bool {
     if index >= len(set) {
         return false;
     }
     let range = if is_list(set) {
         let mut items = packed::items(&set[LIST_HEAD..]);
-        // The one before it is the last to be read.
+        // Sum the sizes of the preceding members, leaving the iterator at the target.
         let start = items.by_ref().take(index).map(|item| item.encoded_len()).sum::<usize>() + LIST_HEAD;
         start..start + items.next().map_or(0, Item::encoded_len)
     } else {
@@ -320,7 +321,7 @@ pub fn remove_nth(set: &mut Vec<u8>, index: usize) -> bool {
     true
 }
 
-/// Takes out the members that are not to be kept, in one pass.
+/// Keeps only the members that satisfy `keep`, in one pass.
 pub fn retain(set: &mut Vec<u8>, mut keep: impl FnMut(Item<'_>) -> bool) {
     let start = if is_list(set) { LIST_HEAD } else { INTSET_HEAD };
     let (mut read, mut write, mut kept) = (start, start, 0);
@@ -338,7 +339,7 @@ pub fn retain(set: &mut Vec<u8>, mut keep: impl FnMut(Item<'_>) -> bool) {
     }
 }
 
-/// The member that begins at an offset, and its length there.
+/// Returns the member at byte `offset` and its encoded size.
 fn member_at(set: &[u8], offset: usize) -> Option<(Item<'_>, usize)> {
     if is_list(set) {
         return packed::first(&set[offset..]);
@@ -348,7 +349,7 @@ fn member_at(set: &[u8], offset: usize) -> Option<(Item<'_>, usize)> {
     (index < len(set)).then(|| (Item::Int(integer(set, index)), width))
 }
 
-/// All members: integers ascending, a list's oldest first.
+/// An iterator over the members: ascending for an intset, oldest first for a listpack.
 #[derive(Clone, Debug)]
 pub enum Members<'a> {
     Integers { set: &'a [u8], next: usize },

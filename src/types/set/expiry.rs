@@ -1,24 +1,24 @@
 //! Expiry of set members.
 //!
-//! The members that have an expiry are also the fields of a [`Hash`](crate::types::hash::Hash) with empty values, which keeps and orders the times. A set
-//! without expiries has no such hash, and a compact set has no expiries. An expired member stays until it is removed; readers skip it by
-//! [`SetRef::at`](super::SetRef::at).
+//! Members with an expiry are also stored as fields with empty values in a [`Hash`](crate::types::hash::Hash), which
+//! keeps and orders the deadlines. A set without expiries has no such hash, and a compact set has no expiries. An
+//! expired member is stored until it is removed, and readers hide it with [`SetRef::at`](super::SetRef::at).
 
 use super::Set;
 use crate::types::dict::hash;
 use crate::types::hash::{Expired, is_live};
 
-/// Random members that are tried before the live ones are counted through.
+/// Maximum random picks before falling back to a linear scan of the live members.
 const RANDOM_TRIES: usize = 256;
 
 impl Set {
-    /// When the first member expires; in the past if one has expired and is still there.
+    /// Returns the earliest member expiry, which is in the past if an expired member has not been removed.
     #[inline]
     pub fn earliest_expiry(&self) -> Option<u64> {
         self.expiries.as_ref()?.earliest_expiry()
     }
 
-    /// When a member expires, as Unix time in milliseconds; `None` also if it is no member.
+    /// Returns a member's expiry in Unix milliseconds, or `None` if it has none or is absent.
     #[inline]
     pub fn expiry(&self, member: &[u8]) -> Option<u64> {
         self.expiries.as_ref()?.prior(member)?.expire_at_ms
@@ -29,7 +29,7 @@ impl Set {
         !is_live(self.expiry(member), now_ms)
     }
 
-    /// Gives a member, which must be one, an expiry.
+    /// Sets the expiry of an existing member.
     pub fn set_expiry(&mut self, member: &[u8], at_ms: u64) {
         debug_assert!(self.contains(member));
         let expiries = self.expiries.get_or_insert_default();
@@ -38,7 +38,7 @@ impl Set {
         }
     }
 
-    /// Adds a member with its expiry; whether it is new.
+    /// Adds a member with its expiry, and returns whether it is new.
     pub fn load(&mut self, member: &[u8], expire_at_ms: Option<u64>) -> bool {
         let is_new = self.add(member);
         if let Some(at_ms) = expire_at_ms.filter(|_| is_new) {
@@ -47,7 +47,7 @@ impl Set {
         is_new
     }
 
-    /// Removes a member's expiry; whether it had one.
+    /// Clears a member's expiry, and returns whether it had one.
     #[inline]
     pub fn persist(&mut self, member: &[u8]) -> bool {
         let had_one = self.expiries.as_mut().is_some_and(|expiries| expiries.delete(member).is_some());
@@ -55,7 +55,7 @@ impl Set {
         had_one
     }
 
-    /// Removes up to `budget` expired members, the earliest first, each shown to `removed`.
+    /// Removes up to `budget` expired members, earliest first, and calls `removed` for each.
     pub fn expire_some(&mut self, now_ms: u64, budget: usize, mut removed: impl FnMut(&[u8])) -> Expired {
         let Some(expiries) = &mut self.expiries else { return Expired { removed: 0, more: false } };
         let expired = expiries.expire_some(now_ms, budget, |member| {
@@ -66,18 +66,18 @@ impl Set {
         expired
     }
 
-    /// The number of members that have not expired.
+    /// Returns the number of unexpired members.
     pub fn live_len(&self, now_ms: u64) -> usize {
         self.len() - self.expiries.as_ref().map_or(0, |expiries| expiries.expired_len(now_ms))
     }
 
-    /// The members that have not expired.
+    /// Iterates over the unexpired members.
     pub fn live(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
         let all_live = is_live(self.earliest_expiry(), now_ms);
         self.iter().filter(move |member| all_live || !self.has_expired(member, now_ms))
     }
 
-    /// A random member that has not expired. Walks the set if nearly all have.
+    /// Returns a random unexpired member. Scans the set if nearly all members have expired.
     pub fn random_live(&self, now_ms: u64, mut random: impl FnMut() -> u64) -> Option<&[u8]> {
         for _ in 0..RANDOM_TRIES {
             let member = self.random(&mut random)?;

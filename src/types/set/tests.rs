@@ -1,4 +1,4 @@
-//! Sets of every form against one of the standard library, and the limits between the forms as Redis 7.2 has them.
+//! Model tests of all set encodings against a standard set, and tests of Redis 7.2's conversion limits.
 
 use super::*;
 use proptest::prelude::*;
@@ -172,7 +172,7 @@ proptest! {
     }
 }
 
-/// Takes a picked member out: from a compact set by its index.
+/// Removes a picked member, by index if the set is compact.
 fn take(draft: &mut Draft, picked: &[u8], random: u64) {
     match draft {
         Draft::Full(set) => assert!(set.remove(picked)),

@@ -1,18 +1,22 @@
-//! A run of entries, packed. The entries of a stream stand in such blocks.
+//! A stream block: a packed run of consecutive entries.
 //!
-//! A block begins with the field names of its first entry; an entry with the same fields stores only values. An entry is
+//! A block starts with the field names of its first entry. An entry with the same fields stores only its values. An
+//! entry consists of:
 //!
-//! - a head: flags and, in the upper six bits, how its ID follows from the ID before (see [`Step`]), with numbers as varints behind it
-//! - with fields of its own: their number
-//! - unless it is one value: the length of what follows, so that it can be passed over
-//! - values, or fields and values in turn, as [`packed`] elements
+//! - a head byte with flags and, in the upper six bits, the ID's delta from the previous ID (see [`IdDelta`]), followed
+//!   by any varints that the delta needs
+//! - the number of fields, if the entry has its own fields
+//! - the length of the body, so that it can be skipped, unless the body is a single value
+//! - the body: values, or alternating fields and values, as [`packed`] elements
 //!
 //! Invariants
-//! - IDs rise strictly; the first entry has the block's ID, deleted or not; the last one's is known
-//! - a deleted entry keeps its bytes, and its place in the counts, as in Redis: where a block is full decides what an approximate trim drops
-//! - `listpack_bytes` is what the block takes in Redis, to the byte
+//! - IDs are strictly increasing. The first entry has the block's ID, even if it is deleted, and the last entry's ID is
+//!   cached.
+//! - As in Redis, a deleted entry keeps its bytes and still counts towards the block's limits, because block boundaries
+//!   determine what an approximate trim removes.
+//! - `listpack_bytes` is exactly the size that the block would have in Redis.
 //!
-//! The bytes are this process's own and trusted.
+//! The bytes come from this process and are trusted.
 
 use std::ops::Deref;
 
@@ -20,7 +24,7 @@ use super::id::Id;
 use super::listpack::{EMPTY_BYTES, int_bytes, item_bytes};
 use crate::types::packed::{self, Item, Items};
 
-/// When a block is full: `stream-node-max-bytes` and `stream-node-max-entries`, 0 for no limit.
+/// The size limits of a block: `stream-node-max-bytes` and `stream-node-max-entries`. 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockLimits {
     pub max_bytes: usize,
@@ -33,41 +37,41 @@ impl Default for BlockLimits {
     }
 }
 
-/// What Redis never lets a block, or the texts of one entry, exceed.
+/// Redis's hard limit on the size of a block, and on the total text of one entry.
 pub const MAX_BLOCK_BYTES: usize = 1 << 30;
 
-/// Flags of an entry; the first two are Redis's.
+/// Entry flags, with the same values as in Redis.
 const DELETED: u8 = 1;
 const SAME_FIELDS: u8 = 2;
 const FLAG_BITS: u32 = 2;
 const FLAGS: u8 = (1 << FLAG_BITS) - 1;
 
-/// The longest head with the lengths behind it.
+/// Maximum size of an entry's head, including its varints.
 const MAX_HEAD: usize = 1 + 4 * MAX_VARINT;
 const MAX_VARINT: usize = 10;
 
-/// How an ID follows from the one before, as the number in an entry's head.
+/// The codes in an entry's head that describe its ID relative to the previous ID.
 struct Step;
 
 impl Step {
-    /// The next sequence number of the same millisecond.
+    /// The same millisecond and the next sequence number.
     const NEXT: u8 = 0;
-    /// From 1 up to here: so many milliseconds later, sequence number 0.
+    /// Codes from 1 to this value mean that many milliseconds later, with sequence number 0.
     const MAX_LATER: u8 = 60;
-    /// The same millisecond, a varint's distance of sequence numbers. 0 in the first entry.
+    /// The same millisecond, with the sequence delta in a varint. The delta is 0 in the first entry.
     const SEQ: u8 = 61;
-    /// A varint of milliseconds later, sequence number 0.
+    /// The millisecond delta is in a varint, and the sequence number is 0.
     const MS: u8 = 62;
-    /// A varint of milliseconds later, and a varint that is the sequence number.
+    /// The millisecond delta and the sequence number are in two varints.
     const MS_SEQ: u8 = 63;
 }
 
-/// What an entry's bytes are to be: see [`Block::push`].
+/// Whether an entry stores its own field names. See [`Block::push`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fields {
-    /// Values for the block's fields.
+    /// Only values, for the block's field names.
     Same,
-    /// Fields and values in turn.
+    /// Alternating fields and values.
     Own,
 }
 
@@ -77,7 +81,7 @@ pub enum State {
     Deleted,
 }
 
-/// What is known of a block without reading its run.
+/// The metadata of a block, available without reading its run.
 #[derive(Clone, Copy, Debug)]
 pub struct Outline {
     first: Id,
@@ -85,39 +89,39 @@ pub struct Outline {
     live: u32,
     deleted: u32,
     listpack_bytes: u32,
-    /// Number of the block's fields, and where their names end in the run.
+    /// Number of the block's field names. `fields_end` is the offset at which they end in the run.
     fields: u32,
     fields_end: u32,
-    /// Where the last entry begins.
+    /// Offset of the last entry.
     last_at: u32,
 }
 
 impl Outline {
-    /// The ID of the first entry, which may be deleted.
+    /// Returns the ID of the first entry, which may be deleted.
     #[inline]
     pub fn first(&self) -> Id {
         self.first
     }
 
-    /// The ID of the last entry, which may be deleted.
+    /// Returns the ID of the last entry, which may be deleted.
     #[inline]
     pub fn last(&self) -> Id {
         self.last
     }
 
-    /// Number of entries that are not deleted.
+    /// Returns the number of entries that are not deleted.
     #[inline]
     pub fn live(&self) -> u32 {
         self.live
     }
 
-    /// Number of deleted entries that are still there.
+    /// Returns the number of deleted entries that are still stored.
     #[inline]
     pub fn deleted(&self) -> u32 {
         self.deleted
     }
 
-    /// What the block takes in Redis.
+    /// Returns the size that the block would have in Redis.
     pub fn listpack_bytes(&self) -> usize {
         self.listpack_bytes as usize
     }
@@ -138,7 +142,7 @@ impl Deref for Block {
     }
 }
 
-/// An entry as the walk over a block finds it.
+/// The decoded head of an entry.
 #[derive(Clone, Copy)]
 pub(super) struct Head {
     pub id: Id,
@@ -146,25 +150,25 @@ pub(super) struct Head {
     fields: Fields,
     /// Number of fields.
     count: usize,
-    /// Where its bytes begin, and its items, and where the next entry begins.
+    /// Offset of the entry. `body` is the offset of its items, and `end` that of the next entry.
     pub at: usize,
     body: usize,
     pub end: usize,
 }
 
-/// An entry as it stands in its block.
+/// An entry as stored in its block.
 pub struct Stored<'a> {
     pub id: Id,
     pub state: State,
     pub fields: Fields,
     /// Number of fields.
     pub count: usize,
-    /// Values, or fields and values in turn.
+    /// Values, or alternating fields and values.
     pub items: Items<'a>,
 }
 
 impl Block {
-    /// A block with these fields that has no entry yet; the first must have the ID `first`.
+    /// Creates an empty block with these field names. Its first entry must have the ID `first`.
     pub fn new<'i>(first: Id, names: impl Iterator<Item = Item<'i>>, capacity: usize) -> Self {
         let mut run = Vec::with_capacity(capacity);
         let (mut fields, mut bytes) = (0u32, 0);
@@ -173,7 +177,7 @@ impl Block {
             fields += 1;
             bytes += item_bytes(name);
         }
-        // The counts of live and deleted entries and of fields, and the zero behind the names.
+        // Redis's master entry holds the live, deleted and field counts, and a zero after the names.
         let fixed = 3 * int_bytes(0) + int_bytes(i64::from(fields));
         let listpack_bytes = (EMPTY_BYTES + fixed + bytes) as u32;
         let end = run.len() as u32;
@@ -182,7 +186,7 @@ impl Block {
         Self { outline, run }
     }
 
-    /// Whether an entry with so many bytes of text has to begin another block.
+    /// Returns whether an entry with `text_bytes` of text must start a new block.
     #[inline]
     pub fn is_full(&self, text_bytes: usize, limits: BlockLimits) -> bool {
         let max_bytes = if limits.max_bytes == 0 { MAX_BLOCK_BYTES } else { limits.max_bytes.min(MAX_BLOCK_BYTES) };
@@ -191,7 +195,7 @@ impl Block {
             || (limits.max_entries > 0 && entries >= limits.max_entries)
     }
 
-    /// Whether these are the block's fields, in this order.
+    /// Returns whether `names` equals the block's field names, in the same order.
     #[inline]
     pub fn has_fields<'i>(&self, mut names: impl Iterator<Item = &'i [u8]>) -> bool {
         self.names().all(|own| names.next().is_some_and(|name| Item::of(name) == own)) && names.next().is_none()
@@ -202,13 +206,13 @@ impl Block {
         &self.run[..self.fields_end as usize]
     }
 
-    /// The block's fields.
+    /// Iterates over the block's field names.
     #[inline]
     pub fn names(&self) -> Items<'_> {
         packed::items(self.names_run())
     }
 
-    /// A block of an outline and the run that belongs to it.
+    /// Reassembles a block from its metadata and its run.
     pub(super) fn of_parts(outline: Outline, run: Vec<u8>) -> Self {
         Self { outline, run }
     }
@@ -228,15 +232,16 @@ impl Block {
         self.run.capacity()
     }
 
-    /// Gives back room that is not needed, to be called when no more entries come.
+    /// Releases spare capacity. Call it once no more entries will be appended.
     pub fn seal(&mut self) {
-        // A copy, because allocators shrink in place without giving anything back.
+        // Copy the run, because allocators shrink in place without releasing memory.
         if self.run.capacity() - self.run.len() > self.run.len() / 16 {
             self.run = self.run.as_slice().to_vec();
         }
     }
 
-    /// Appends an entry of `count` fields beyond the last one. `items` are values, or fields and values; `text_bytes` are in them in all.
+    /// Appends an entry with `count` fields. `items` are its values, or alternating fields and values, with
+    /// `text_bytes` of text in total.
     pub fn push<'i>(
         &mut self,
         id: Id,
@@ -265,7 +270,7 @@ impl Block {
         if fields == Fields::Same && count == 1 {
             items.for_each(|item| bytes += push_counted(&mut self.run, item));
         } else {
-            // Most lengths take one byte; for another the items move up.
+            // Reserve one byte for the length, which usually suffices. Otherwise the items are shifted.
             let at = self.run.len();
             self.run.push(0);
             items.for_each(|item| bytes += push_counted(&mut self.run, item));
@@ -297,7 +302,7 @@ impl Block {
         (outline.live, outline.deleted) = (live, deleted);
     }
 
-    /// Makes room, growing by half: a stream may stay small.
+    /// Reserves capacity, growing by only half because the stream may stay small.
     #[inline]
     fn reserve(&mut self, more: usize) {
         let needed = self.run.len() + more;
@@ -307,19 +312,19 @@ impl Block {
         }
     }
 
-    /// Where the first entry begins, and the ID that its own follows from.
+    /// Returns the offset of the first entry and the ID that its delta is relative to.
     #[inline]
     pub(super) fn start(&self) -> (usize, Id) {
         (self.fields_end as usize, self.first)
     }
 
-    /// The entry at `at`, behind one with the ID `before`; `None` at the end.
-    // Walks over blocks are loops around this, most of which need a part of the result: inlined, the rest is not computed.
+    /// Decodes the head of the entry at offset `at`, whose predecessor has the ID `before`. Returns `None` at the end.
+    // Block scans loop over this and mostly use only part of the result. Inlining avoids computing the rest.
     #[inline(always)]
     pub(super) fn head(&self, at: usize, before: Id) -> Option<Head> {
         let &tag = self.run.get(at)?;
         let mut cursor = at + 1;
-        // The log takes up its first entry without knowing the ID before: hence no checks against overflow.
+        // The log decodes its first live entry without knowing the previous ID, so the arithmetic must wrap.
         let id = match tag >> FLAG_BITS {
             Step::NEXT => Id::new(before.ms, before.seq.wrapping_add(1)),
             Step::SEQ => Id::new(before.ms, before.seq.wrapping_add(self.varint(&mut cursor))),
@@ -345,7 +350,7 @@ impl Block {
         Some(Head { id, state, fields, count, at, body, end })
     }
 
-    /// The last entry, which may be deleted.
+    /// Returns the head of the last entry, which may be deleted.
     #[inline]
     pub(super) fn last_head(&self) -> Option<Head> {
         Some(Head { id: self.last, ..self.head(self.last_at as usize, self.last)? })
@@ -374,7 +379,7 @@ impl Block {
         }
     }
 
-    /// All entries, deleted ones included.
+    /// Iterates over the heads of all entries, including deleted ones.
     #[inline(always)]
     pub(super) fn heads(&self) -> impl Iterator<Item = Head> + '_ {
         let (mut at, mut before) = self.start();
@@ -385,7 +390,7 @@ impl Block {
         })
     }
 
-    /// The entry with this ID, unless it is deleted.
+    /// Finds the live entry with this ID.
     pub(super) fn find(&self, id: Id) -> Option<Head> {
         if id > self.last {
             return None;
@@ -400,12 +405,12 @@ impl Block {
         self.set_counts(self.live - 1, self.deleted + 1);
     }
 
-    /// Removes the deleted entries beyond `id`. There must be an entry that stays.
+    /// Removes the deleted entries with IDs above `id`. At least one entry must remain.
     pub(super) fn drop_deleted_above(&mut self, id: Id) {
         *self = self.rebuilt(|head| head.state == State::Live || head.id <= id);
     }
 
-    /// The block without the entries that `keep` does not want.
+    /// Returns a copy of the block with only the entries that satisfy `keep`.
     fn rebuilt(&self, keep: impl Fn(&Head) -> bool) -> Self {
         let mut kept = self.heads().filter(keep).peekable();
         let first = kept.peek().map_or(self.first, |head| head.id);
@@ -426,7 +431,7 @@ impl Block {
         Entry { id: head.id, count: head.count, names, items: &self.run[head.body..head.end] }
     }
 
-    /// What the block is made of, deleted entries included: for those who write it down.
+    /// Iterates over the stored entries, including deleted ones, for serialisation.
     pub fn stored(&self) -> impl Iterator<Item = Stored<'_>> {
         self.heads().map(|head| Stored {
             id: head.id,
@@ -449,7 +454,7 @@ impl Block {
     }
 }
 
-/// Bytes of the element at the beginning of a run: [`packed::first`] for when nothing else is asked for.
+/// Returns the encoded size of a run's first element. Faster than [`packed::first`] if only the size is needed.
 #[inline(always)]
 fn packed_bytes(run: &[u8]) -> usize {
     match run[0] {
@@ -464,7 +469,7 @@ fn push_counted(run: &mut Vec<u8>, item: Item<'_>) -> usize {
     item_bytes(item)
 }
 
-/// The flags of an entry as Redis has them.
+/// Returns an entry's flags in Redis's format.
 #[inline]
 pub fn flags(state: State, fields: Fields) -> u8 {
     let state = if state == State::Deleted { DELETED } else { 0 };
@@ -472,7 +477,7 @@ pub fn flags(state: State, fields: Fields) -> u8 {
     state | fields
 }
 
-/// The flags of an entry in a listpack; `None` if a bit is unknown.
+/// Decodes the flags of a listpack entry. Returns `None` if an unknown bit is set.
 pub fn read_flags(flags: i64) -> Option<(State, Fields)> {
     let flags = u8::try_from(flags).ok().filter(|flags| flags & !FLAGS == 0)?;
     let state = if flags & DELETED == 0 { State::Live } else { State::Deleted };
@@ -480,7 +485,7 @@ pub fn read_flags(flags: i64) -> Option<(State, Fields)> {
     Some((state, fields))
 }
 
-/// An ID as its distance from its block's, which is how Redis stores it. Both wrap around.
+/// An ID relative to its block's first ID, which is how Redis stores it. Both parts wrap around.
 #[derive(Clone, Copy)]
 pub struct Delta {
     pub ms: i64,
@@ -498,7 +503,7 @@ impl Delta {
     }
 }
 
-/// Room for the head of an entry.
+/// A buffer for encoding an entry's head.
 struct Scratch {
     room: [u8; MAX_HEAD],
     len: usize,
@@ -555,13 +560,13 @@ impl Scratch {
 pub struct Entry<'a> {
     pub id: Id,
     count: usize,
-    /// The field names, if they do not stand between the values.
+    /// The block's field names, or `None` if the entry has its own in `items`.
     names: Option<&'a [u8]>,
     items: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
-    /// Number of fields.
+    /// Returns the number of fields.
     #[inline]
     pub fn len(&self) -> usize {
         self.count
@@ -572,14 +577,14 @@ impl<'a> Entry<'a> {
         self.count == 0
     }
 
-    /// Fields and values.
+    /// Iterates over the (field, value) pairs.
     #[inline]
     pub fn fields(&self) -> EntryFields<'a> {
         EntryFields { names: self.names.map(packed::items), items: packed::items(self.items) }
     }
 }
 
-/// See [`Entry::fields`].
+/// An iterator over an entry's (field, value) pairs.
 #[derive(Clone, Debug)]
 pub struct EntryFields<'a> {
     names: Option<Items<'a>>,

@@ -1,13 +1,15 @@
-//! Consumer groups: how far a group has read, and which entries were delivered to whom and not acknowledged yet.
+//! Stream consumer groups: each group's read position, its consumers, and its pending (delivered but unacknowledged)
+//! entries.
 //!
 //! Invariants
-//! - a pending entry has one owner, an existing consumer, and stands in that consumer's list; each ID in a consumer's list is pending
-//! - a consumer keeps its number until it is deleted; `by_name` has the numbers of all in the order of their names
+//! - Each pending entry is owned by one existing consumer and appears in that consumer's list. Each ID in a consumer's
+//!   list is pending.
+//! - A consumer keeps its number until it is deleted. `by_name` holds all consumer numbers in name order.
 //!
-//! Pending entries stand once per group, with the owner's number; a consumer's own list has IDs only. Both are shared with clones leaf by
-//! leaf. A write to a group that a clone shares copies its list of leaves and one pointer a consumer.
+//! A group stores each pending entry once, with its owner's number, and a consumer's list holds only IDs. Both are
+//! shared with clones leaf by leaf. A write to a shared group copies its list of leaves and one pointer per consumer.
 //!
-//! Times are Unix times in milliseconds.
+//! Times are Unix milliseconds.
 
 use std::mem::size_of;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use super::log::Log;
 use super::ordered::Ordered;
 use super::sorted::{ItemPosition, Sorted};
 
-/// An `Arc`'s counters.
+/// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
 
 /// A consumer's number within its group.
@@ -25,25 +27,25 @@ const ARC_BYTES: usize = 16;
 pub struct Owner(u32);
 
 impl Owner {
-    /// Nobody, while a group is loaded.
+    /// A placeholder for an unknown owner while a group is being loaded.
     pub(super) const NONE: Self = Self(u32::MAX);
 }
 
-/// An entry that was delivered and is not acknowledged.
+/// An entry that was delivered but not yet acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
     pub delivered_ms: i64,
     pub owner: Owner,
-    /// How often it was delivered. Stays at the greatest number when it gets there.
+    /// Delivery count. Saturates at `u32::MAX`.
     pub deliveries: u32,
 }
 
 #[derive(Clone)]
 pub struct Consumer {
     name: Box<[u8]>,
-    /// When it last tried anything.
+    /// Time of the consumer's last attempted interaction.
     pub seen_ms: i64,
-    /// When it last got an entry (Redis 7.2); -1 if it never did.
+    /// Time at which the consumer last received an entry (Redis 7.2), or -1 if it never did.
     pub active_ms: i64,
     pending: Ordered<()>,
 }
@@ -54,13 +56,13 @@ impl Consumer {
         &self.name
     }
 
-    /// Number of its pending entries.
+    /// Returns the number of the consumer's pending entries.
     #[inline]
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// IDs of its pending entries from `start` to `end`, both included.
+    /// Iterates over the IDs of the consumer's pending entries in `start..=end`.
     #[inline]
     pub fn pending_ids(&self, start: Id, end: Id) -> impl Iterator<Item = Id> + '_ {
         self.pending.range(start, end).map(|(id, _)| id)
@@ -70,12 +72,12 @@ impl Consumer {
 #[derive(Clone)]
 pub struct Group {
     name: Box<[u8]>,
-    /// The last entry that was delivered to anyone.
+    /// ID of the last entry delivered to any consumer.
     pub last_id: Id,
-    /// How many entries were added up to `last_id`, in the stream's whole life; `None` if that is not known.
+    /// Number of entries ever added to the stream up to `last_id`, or `None` if unknown.
     pub entries_read: Option<i64>,
     pending: Ordered<Pending>,
-    /// By number.
+    /// Consumers, indexed by number.
     consumers: Vec<Option<Arc<Consumer>>>,
     by_name: Sorted<u32>,
     vacant: Vec<u32>,
@@ -92,8 +94,8 @@ impl Group {
         &self.name
     }
 
-    /// How many entries are yet to be delivered; `None` if that is unknown. The rules are those of Redis 8.8, except
-    /// that a counter which XGROUP or XSETID has put beyond the end of the stream is ignored.
+    /// Returns the number of entries not yet delivered, or `None` if unknown. Follows Redis 8.8, except that it ignores
+    /// a counter that XGROUP or XSETID has set beyond the end of the stream.
     pub fn lag(&self, log: &Log) -> Option<i64> {
         if log.entries_added() == 0 || log.is_empty() {
             return Some(0);
@@ -106,12 +108,12 @@ impl Group {
         counted.and_then(unread).or_else(|| entries_up_to(log, self.last_id).and_then(unread))
     }
 
-    /// An entry is delivered to one of the group's consumers: moves `last_id` and `entries_read`, if the entry is new to the group.
+    /// Records the delivery of an entry: advances `last_id` and `entries_read` if the entry is new to the group.
     pub fn advance(&mut self, log: &Log, id: Id) {
         if id <= self.last_id {
             return;
         }
-        // Entries that were trimmed or deleted before the group got to them count as read.
+        // Entries that were trimmed or deleted before the group reached them count as read.
         let skips_none = self.last_id >= log.first_id() && !deleted_from(log, self.last_id);
         match &mut self.entries_read {
             Some(read) if skips_none => *read = read.wrapping_add(1),
@@ -121,7 +123,7 @@ impl Group {
         self.last_id = id;
     }
 
-    /// The consumer of this name.
+    /// Finds a consumer by name.
     pub fn find_consumer(&self, name: &[u8]) -> Option<Owner> {
         let place = self.name_place(name).ok()?;
         self.by_name.get(place).copied().map(Owner)
@@ -131,7 +133,7 @@ impl Group {
         self.by_name.find(|&number| self.consumer(Owner(number)).map_or(&[][..], Consumer::name).cmp(name))
     }
 
-    /// Adds a consumer; `None` if there is one of this name.
+    /// Adds a consumer. Returns `None` if the name is taken.
     pub fn create_consumer(&mut self, name: &[u8], now_ms: i64) -> Option<Owner> {
         let place = self.name_place(name).err()?;
         let consumer = Consumer { name: name.into(), seen_ms: now_ms, active_ms: -1, pending: Ordered::default() };
@@ -150,11 +152,11 @@ impl Group {
         Some(Owner(number))
     }
 
-    /// Deletes a consumer and what is pending with it; how much that was. `None` if there is none of this name.
+    /// Deletes a consumer and its pending entries. Returns their number, or `None` if there is no such consumer.
     ///
-    /// Takes time in proportion to what is pending with it, or with the group, whichever comes cheaper.
+    /// Takes time proportional to the consumer's or the group's pending entries, whichever is cheaper.
     pub fn delete_consumer(&mut self, name: &[u8]) -> Option<usize> {
-        /// Removing single entries costs about so much more than passing over one.
+        /// Approximate cost of removing a single entry, relative to scanning past one.
         const REMOVAL_COST: usize = 8;
         let number = self.by_name.remove(self.name_place(name).ok()?)?;
         self.vacant.push(number);
@@ -185,29 +187,29 @@ impl Group {
         self.by_name.len()
     }
 
-    /// All consumers, in the order of their names.
+    /// Iterates over the consumers in name order.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> + '_ {
         self.by_name.iter().filter_map(|&number| self.consumer(Owner(number)))
     }
 
-    /// Number of pending entries.
+    /// Returns the number of pending entries.
     #[inline]
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// The lowest and the greatest pending ID.
+    /// Returns the lowest and highest pending ID.
     pub fn pending_edges(&self) -> Option<(Id, Id)> {
         Some((self.pending.first()?.0, self.pending.last()?.0))
     }
 
-    /// Pending entries from `start` to `end`, both included. To go on later, begin behind the last ID.
+    /// Iterates over the pending entries in `start..=end`. To resume later, start after the last ID returned.
     #[inline]
     pub fn pending(&self, start: Id, end: Id) -> impl Iterator<Item = (Id, Pending)> + '_ {
         self.pending.range(start, end).map(|(id, &entry)| (id, entry))
     }
 
-    /// The same of one consumer.
+    /// Iterates over one consumer's pending entries in `start..=end`.
     #[inline]
     pub fn pending_of(&self, owner: Owner, start: Id, end: Id) -> impl Iterator<Item = (Id, Pending)> + '_ {
         let ids = self.consumer(owner).into_iter().flat_map(move |consumer| consumer.pending_ids(start, end));
@@ -219,7 +221,7 @@ impl Group {
         self.pending.get(id).copied()
     }
 
-    /// Makes an entry pending, or changes what is pending, a new owner included. The owner must exist.
+    /// Adds or updates a pending entry, transferring it if the owner changes. The owner must exist.
     #[inline]
     pub fn set_pending(&mut self, id: Id, entry: Pending) {
         debug_assert!(self.consumer(entry.owner).is_some());
@@ -234,13 +236,13 @@ impl Group {
         }
     }
 
-    /// XREADGROUP: an entry is delivered for the first time, or, after XGROUP SETID, anew.
+    /// Records a first delivery by XREADGROUP. After XGROUP SETID, this resets an existing pending entry.
     #[inline]
     pub fn deliver(&mut self, id: Id, owner: Owner, now_ms: i64) {
         self.set_pending(id, Pending { delivered_ms: now_ms, owner, deliveries: 1 });
     }
 
-    /// A pending entry is given out once more.
+    /// Records another delivery of a pending entry.
     pub fn redeliver(&mut self, id: Id, now_ms: i64) {
         if let Some(entry) = self.pending.get_mut(id) {
             entry.delivered_ms = now_ms;
@@ -248,7 +250,7 @@ impl Group {
         }
     }
 
-    /// XACK, or the entry is gone: it is pending no more. Whether it was.
+    /// Removes a pending entry, for XACK or because the entry was deleted. Returns whether it was pending.
     #[inline]
     pub fn acknowledge(&mut self, id: Id) -> bool {
         let Some(entry) = self.pending.remove(id) else { return false };
@@ -262,14 +264,14 @@ impl Group {
         }
     }
 
-    /// Adds a pending entry whose owner comes later; whether it was not there yet.
+    /// Loads a pending entry whose owner is set later. Returns whether the ID is new.
     #[must_use]
     pub fn load_pending(&mut self, id: Id, delivered_ms: i64, deliveries: u64) -> bool {
         let deliveries = u32::try_from(deliveries).unwrap_or(u32::MAX);
         self.pending.insert(id, Pending { delivered_ms, owner: Owner::NONE, deliveries }).is_none()
     }
 
-    /// Gives a pending entry its owner; whether it was there, and had none.
+    /// Sets the owner of a loaded pending entry. Returns whether the entry existed and had no owner.
     #[must_use]
     pub fn load_owner(&mut self, id: Id, owner: Owner) -> bool {
         let Some(entry) = self.pending.get_mut(id).filter(|entry| entry.owner == Owner::NONE) else { return false };
@@ -277,7 +279,7 @@ impl Group {
         self.consumer_mut(owner).is_some_and(|consumer| consumer.pending.insert(id, ()).is_none())
     }
 
-    /// Frees about `budget` pending entries and consumers; how many. Leaves a group that is good for nothing else.
+    /// Frees about `budget` pending entries and consumers, and returns how many. The group is unusable afterwards.
     pub fn drop_some(&mut self, budget: usize) -> usize {
         let mut freed = self.pending.drop_some(budget);
         while freed < budget
@@ -294,7 +296,7 @@ impl Group {
         freed
     }
 
-    /// An estimate of the memory, without this itself. Looks at a few consumers.
+    /// Estimates the heap size from a sample of the consumers.
     pub fn heap_bytes(&self) -> usize {
         let consumer = |number: &u32| {
             let name_bytes = self.consumer(Owner(*number)).map_or(0, |consumer| consumer.name.len());
@@ -302,7 +304,7 @@ impl Group {
         };
         self.name.len()
             + self.pending.heap_bytes()
-            // What is pending with the consumers, taken together.
+            // The ID lists of all consumers combined.
             + self.pending.len() * size_of::<Id>()
             + self.consumers.capacity() * size_of::<Option<Arc<Consumer>>>()
             + self.vacant.capacity() * size_of::<u32>()
@@ -325,8 +327,9 @@ impl Group {
     }
 }
 
-/// How many entries were added up to the one with this ID, in the stream's whole life, as far as that can be told: for what lies before the
-/// first entry, for the first and for the last, unless an entry was deleted in between. Redis: `streamEstimateDistanceFromFirstEverEntry`.
+/// Returns how many entries were ever added up to and including `id`, if that can be determined. It can for the last
+/// ID, and for IDs up to the first entry unless entries were deleted in between. Equivalent to Redis's
+/// `streamEstimateDistanceFromFirstEverEntry`.
 pub fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
     let added = log.entries_added() as i64;
     if log.entries_added() == 0 {
@@ -353,7 +356,8 @@ pub fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
     }
 }
 
-/// Whether an entry from `start` on may have been deleted. Redis: `streamRangeHasTombstones`.
+/// Returns whether an entry at or after `start` may have been deleted. Equivalent to Redis's
+/// `streamRangeHasTombstones`.
 fn deleted_from(log: &Log, start: Id) -> bool {
     let deleted = log.max_deleted_id();
     !log.is_empty() && deleted != Id::MIN && start <= deleted

@@ -1,14 +1,14 @@
-//! Entry IDs: two 64-bit numbers, written `ms-seq`, and the ways in which commands give them.
+//! Stream entry IDs: two 64-bit numbers written as `ms-seq`, and the parsing of their forms in commands.
 //!
-//! What is accepted is what Redis 7.0 accepts, the numbers' odd forms included: it reads what is not a plain decimal with `strtoull`.
+//! Accepts exactly what Redis 7.0 accepts, including the unusual number formats that its `strtoull` fallback allows.
 
 use std::cmp::Ordering;
 use std::fmt;
 
-/// The longest text of an ID: two numbers of 20 digits and a dash.
+/// Maximum length of a formatted ID: two 20-digit numbers and a dash.
 pub const MAX_ID_TEXT: usize = 41;
 
-/// Longer texts are no IDs, whatever they hold (Redis's buffer has 128 bytes, one of them for the terminator).
+/// Maximum length of a text that can parse as an ID. Redis's buffer has 128 bytes, including the terminator.
 const MAX_PARSED_TEXT: usize = 127;
 
 /// An entry's ID. Ordered by time, then by sequence number.
@@ -37,19 +37,19 @@ impl Id {
         Self { ms: (number >> 64) as u64, seq: number as u64 }
     }
 
-    /// The ID that follows; `None` after the last.
+    /// Returns the next ID, or `None` for the maximum ID.
     #[inline]
     pub fn next(self) -> Option<Self> {
         self.number().checked_add(1).map(Self::of_number)
     }
 
-    /// The ID before; `None` before 0-0.
+    /// Returns the previous ID, or `None` for 0-0.
     #[inline]
     pub fn prev(self) -> Option<Self> {
         self.number().checked_sub(1).map(Self::of_number)
     }
 
-    /// As it stands in RDB data: big endian, so that bytes sort as IDs do.
+    /// Returns the ID as stored in RDB data: big endian, so that the bytes sort like the IDs.
     pub fn to_bytes(self) -> [u8; 16] {
         self.number().to_be_bytes()
     }
@@ -58,7 +58,7 @@ impl Id {
         Self::of_number(u128::from_be_bytes(bytes))
     }
 
-    /// The text `ms-seq`, in `room`.
+    /// Formats the ID as `ms-seq` into `room`.
     #[inline]
     pub fn text(self, room: &mut [u8; MAX_ID_TEXT]) -> &[u8] {
         let mut digits = itoa::Buffer::new();
@@ -72,7 +72,7 @@ impl Id {
         &room[..end]
     }
 
-    /// `ms-seq`, or `ms`, which stands for `ms-missing_seq`; not `-` and `+`.
+    /// Parses `ms-seq`, or `ms` with `missing_seq` as the sequence number. Rejects `-` and `+`.
     #[inline]
     pub fn parse(text: &[u8], missing_seq: u64) -> Option<Self> {
         match parse_parts(text)? {
@@ -82,7 +82,7 @@ impl Id {
         }
     }
 
-    /// As [`Id::parse`], and `-` and `+` for the least and greatest ID.
+    /// Like [`Id::parse`], but also accepts `-` and `+` for the minimum and maximum ID.
     #[inline]
     pub fn parse_or_edge(text: &[u8], missing_seq: u64) -> Option<Self> {
         match text {
@@ -92,7 +92,7 @@ impl Id {
         }
     }
 
-    /// Where an interval begins: as [`Id::parse_or_edge`], or after `(` an ID that is not part of it.
+    /// Parses the start of a range like [`Id::parse_or_edge`]. A leading `(` excludes the ID.
     pub fn parse_start(text: &[u8]) -> Result<Self, BoundError> {
         match parse_bound(text, 0)? {
             (id, Bound::Included) => Ok(id),
@@ -100,7 +100,7 @@ impl Id {
         }
     }
 
-    /// Where an interval ends; see [`Id::parse_start`]. A missing sequence number is the greatest.
+    /// Parses the end of a range like [`Id::parse_start`]. A missing sequence number means the maximum.
     pub fn parse_end(text: &[u8]) -> Result<Self, BoundError> {
         match parse_bound(text, u64::MAX)? {
             (id, Bound::Included) => Ok(id),
@@ -135,12 +135,13 @@ impl fmt::Debug for Id {
     }
 }
 
-/// What is wrong with the bound of an interval.
+/// Why a range bound is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BoundError {
     /// "Invalid stream ID specified as stream command argument".
     NoId,
-    /// Nothing lies beyond the excluded ID: "invalid start ID for the interval" or "invalid end ID for the interval".
+    /// There is no ID beyond the excluded one: "invalid start ID for the interval" or "invalid end ID for the
+    /// interval".
     Empty,
 }
 
@@ -157,10 +158,10 @@ fn parse_bound(text: &[u8], missing_seq: u64) -> Result<(Id, Bound), BoundError>
     Ok((id.ok_or(BoundError::NoId)?, bound))
 }
 
-/// The ID that XADD is given for the new entry.
+/// The ID argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// `*`: from the clock.
+    /// `*`: generated from the clock.
     Auto,
     /// `ms-*`: the next sequence number in that millisecond.
     AutoSeq {
@@ -182,9 +183,9 @@ impl NewId {
         })
     }
 
-    /// The ID of an entry behind one with the ID `last`. `None` if it would not be greater.
+    /// Returns the ID for an entry that follows `last`, or `None` if it would not be greater.
     ///
-    /// A clock that goes backwards does not matter: the time of the last entry is used until it is passed.
+    /// If the clock goes backwards, the last entry's time is used until the clock catches up.
     #[inline]
     pub fn resolve(self, last: Id, now_ms: u64) -> Option<Id> {
         let id = match self {
@@ -221,7 +222,7 @@ fn parse_parts(text: &[u8]) -> Option<(u64, Sequence)> {
     }
 }
 
-/// A number as Redis's `string2ull` reads it.
+/// Parses a number as Redis's `string2ull` does.
 #[inline]
 fn parse_number(text: &[u8]) -> Option<u64> {
     if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
@@ -230,8 +231,8 @@ fn parse_number(text: &[u8]) -> Option<u64> {
     text.iter().try_fold(0u64, |value, &byte| value.checked_mul(10)?.checked_add(u64::from(byte - b'0')))
 }
 
-/// What `strtoull` reads beside plain digits: blanks and a sign before them. A negative number wraps around, unless it is in the form
-/// that Redis takes for a signed number, which it then refuses.
+/// Parses the other forms that `strtoull` accepts: digits with leading whitespace or a sign. A negative number wraps
+/// around, unless it is a canonical `i64`, which Redis rejects.
 #[cold]
 fn parse_odd_number(text: &[u8]) -> Option<u64> {
     if crate::types::packed::parse_canonical(text).is_some() {

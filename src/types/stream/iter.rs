@@ -1,37 +1,38 @@
-//! Entries in order, forwards and backwards.
+//! Forward and reverse iteration over stream entries.
 //!
-//! An interrupted iteration is resumed with a new iterator from the ID after the last entry; that costs a search.
+//! To resume an interrupted iteration, create a new iterator from the ID after the last entry, which costs one search.
 
 use super::block::{Entry, Head, State};
 use super::id::Id;
 use super::log::{BlockPosition, Log};
 use super::sealed::Opened;
 
-/// Entries one after the other, each readable until the next is asked for: its block may have been unpacked just for that.
+/// A lending iterator over entries. Each is valid only until the next call, because its block may be a temporary
+/// decompressed copy.
 pub trait Entries: Sized {
     fn next(&mut self) -> Option<Entry<'_>>;
 
-    /// What `read` makes of the entries.
+    /// Returns a standard iterator over the results of calling `read` on each entry.
     fn map<T>(mut self, mut read: impl FnMut(Entry<'_>) -> T) -> impl Iterator<Item = T> {
         std::iter::from_fn(move || self.next().map(&mut read))
     }
 }
 
-/// See [`Log::range`].
+/// The iterator returned by [`Log::range`].
 pub struct Range<'a> {
     log: &'a Log,
-    /// The block that is being read, and where in it.
+    /// The position and contents of the current block.
     current: Option<(BlockPosition, Opened<'a>)>,
     at: usize,
     before: Id,
     start: Id,
     end: Id,
-    /// The next entry is the log's first live one, whose ID does not follow from `before`.
+    /// Whether the next entry is the log's first live one, whose ID cannot be derived from `before`.
     at_first: bool,
 }
 
 impl Log {
-    /// The entries from `start` to `end`, both included.
+    /// Iterates over the entries in `start..=end`.
     #[inline]
     pub fn range(&self, start: Id, end: Id) -> Range<'_> {
         let mut range = Range { log: self, current: None, at: 0, before: Id::MIN, start, end, at_first: false };
@@ -45,7 +46,7 @@ impl Log {
         range
     }
 
-    /// The entries from `end` back to `start`, both included.
+    /// Iterates over the entries in `start..=end` in reverse order.
     pub fn range_reversed(&self, start: Id, end: Id) -> RangeReversed<'_> {
         let place = if start <= end { self.seek(end) } else { None };
         RangeReversed { log: self, place, block: None, unread: false, start, end, marks: Vec::new() }
@@ -60,7 +61,7 @@ impl Range<'_> {
         }
     }
 
-    /// Finds the next entry, in the current block.
+    /// Moves to the next entry, leaving its block as the current one.
     #[inline]
     fn advance(&mut self) -> Option<Head> {
         loop {
@@ -95,22 +96,23 @@ impl Entries for Range<'_> {
     }
 }
 
-/// See [`Log::range_reversed`]. An entry tells nothing of the one before it: a block is walked through when more than its last is asked for.
+/// The iterator returned by [`Log::range_reversed`]. Entries can only be decoded forwards, so it scans a block once
+/// more than the block's last entry is needed.
 pub struct RangeReversed<'a> {
     log: &'a Log,
     /// The next block to be read.
     place: Option<BlockPosition>,
     block: Option<Opened<'a>>,
-    /// Only the last entry of `block` has been looked at.
+    /// Whether only the last entry of `block` has been examined.
     unread: bool,
     start: Id,
     end: Id,
-    /// Entries of `block` that are still to be given out: IDs, and where they begin.
+    /// IDs and offsets of the entries in `block` that have yet to be returned.
     marks: Vec<(Id, usize)>,
 }
 
 impl RangeReversed<'_> {
-    /// Finds the next entry, in the current block.
+    /// Moves to the next entry, leaving its block as the current one.
     fn advance(&mut self) -> Option<Head> {
         loop {
             if let Some(block) = self.block.as_ref().filter(|_| self.unread) {

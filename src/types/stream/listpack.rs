@@ -1,14 +1,15 @@
 //! The sizes of elements in a Redis listpack, which is what `stream-node-max-bytes` counts.
 //!
-//! Each element is an encoding with its data, and behind it the length of both. A text that is a decimal `i64` is stored as a number, as in
-//! [`crate::types::packed`].
+//! Each element is an encoding byte with its data, followed by a back-length that gives the size of both. A canonical
+//! decimal `i64` is stored as a number, as in [`crate::types::packed`].
 
 use crate::types::packed::Item;
 
-/// What a listpack takes without elements: its header and the mark at its end.
+/// Size of an empty listpack: its header and terminator.
 pub const EMPTY_BYTES: usize = 7;
 
-/// The first entry length whose backward form takes 2, 3, 4, 5 bytes. That the later ones lie one lower than they could is Redis's way.
+/// The element sizes from which the back-length takes 2, 3, 4 and 5 bytes. As in Redis, all but the first are one lower
+/// than necessary.
 const BACKWARD_STEPS: [usize; 4] = [128, 16_383, 2_097_151, 268_435_455];
 
 #[inline]
@@ -28,13 +29,13 @@ const fn int_entry_bytes(number: i64) -> usize {
     }
 }
 
-/// Bytes that an integer takes in a listpack.
+/// Returns the size of an integer in a listpack.
 #[inline]
 pub const fn int_bytes(number: i64) -> usize {
     int_entry_bytes(number) + 1
 }
 
-/// Bytes that an element takes in a listpack.
+/// Returns the size of an element in a listpack.
 #[inline]
 pub fn item_bytes(item: Item<'_>) -> usize {
     let text = match item {

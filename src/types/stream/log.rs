@@ -1,16 +1,19 @@
 //! The entries of a stream, and its counters of added and deleted entries.
 //!
 //! Invariants
-//! - every block has a live entry; IDs rise strictly through the blocks
-//! - the last block is the tail, which takes new entries; all others are sealed, in the index, and written to only when an entry is deleted
-//! - the first block is plain, as trimming and reading from the beginning go on there, and so are the last ones; those between are
-//!   compressed where that saves memory, apart from one in which an entry was just deleted
-//! - `first_id` is the ID of the first live entry, which begins at `first_at` in the first block; 0-0 in an empty stream
-//! - no entry is beyond `last_id`
+//! - Every block has a live entry, and IDs are strictly increasing across blocks.
+//! - The last block is the tail, which receives new entries. All others are sealed and indexed, and change only when an
+//!   entry is deleted.
+//! - The first block and the last few are uncompressed, because trimming and most reads happen there. The blocks
+//!   between are compressed if that saves memory, except for the one with the most recent deletion.
+//! - `first_id` is the ID of the first live entry, which is at offset `first_at` in the first block. It is 0-0 in an
+//!   empty stream.
+//! - No entry has an ID above `last_id`.
 //!
-//! A clone shares all blocks but copies the index's list of leaves; the first write to a shared block copies that block.
+//! A clone shares all blocks but copies the index's list of leaves. The first write to a shared block copies that
+//! block.
 //!
-//! Where blocks end, what trimming drops and how counters move is as in Redis 7.0 (`t_stream.c`).
+//! Block boundaries, trimming and counters match Redis 7.0 (`t_stream.c`).
 
 use std::sync::Arc;
 
@@ -23,13 +26,13 @@ use crate::types::lz4::{Attempts, Packing};
 use crate::types::packed::Item;
 use crate::types::scratch::with_scratch;
 
-/// So many sealed blocks before the tail stay plain: who follows the stream reads there.
+/// Number of sealed blocks before the tail that stay uncompressed, because clients that follow the stream read there.
 const PLAIN_BLOCKS: usize = if cfg!(test) { 2 } else { 16 };
 
-/// A new block has as much room as the sealed one before it took, up to this.
+/// Upper limit on a new block's initial capacity, which is otherwise the size of the previous block.
 const MAX_FORESEEN_BYTES: usize = 4096;
 
-/// More elements than any entry needs, few enough that their lengths never overflow a block's.
+/// Maximum elements per entry: more than any real entry needs, and few enough that block lengths cannot overflow.
 const MAX_ELEMENTS: usize = MAX_BLOCK_BYTES / 16;
 
 /// Why an entry cannot be added.
@@ -37,13 +40,14 @@ const MAX_ELEMENTS: usize = MAX_BLOCK_BYTES / 16;
 pub enum AppendError {
     /// "The stream has exhausted the last possible ID, unable to add more items".
     Exhausted,
-    /// "The ID specified in XADD is equal or smaller than the target stream top item"; of 0-0, which is never valid, "must be greater than 0-0".
+    /// "The ID specified in XADD is equal or smaller than the target stream top item", or "must be greater than 0-0"
+    /// for the ID 0-0.
     NotGreater,
     /// "Elements are too large to be stored".
     TooLarge,
 }
 
-/// Why XSETID is refused.
+/// Why XSETID fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetIdError {
     /// "The ID specified in XSETID is smaller than the target stream top item".
@@ -52,20 +56,20 @@ pub enum SetIdError {
     FewerThanLength,
 }
 
-/// What a trim leaves.
+/// Which entries a trim keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// MAXLEN: so many of the last entries.
+    /// MAXLEN: the last `n` entries.
     Last(u64),
-    /// MINID: the entries from this ID on.
+    /// MINID: the entries with this ID or higher.
     From(Id),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
-    /// `=`
+    /// `=`: trims exactly.
     Exact,
-    /// `~`: whole blocks, and with a `limit` other than 0 not more entries than that.
+    /// `~`: removes only whole blocks, and at most `limit` entries unless that is 0.
     WholeBlocks { limit: u64 },
 }
 
@@ -79,14 +83,15 @@ pub struct Log {
     first_at: usize,
     pub(super) sealed: Ordered<Sealed>,
     tail: Option<Arc<Block>>,
-    /// Bytes of the sealed blocks.
+    /// Heap size of the sealed blocks.
     sealed_bytes: usize,
     attempts: Attempts,
-    /// The compressed block that was last opened to be changed, by its first ID: the next one to be opened has it compressed again.
+    /// First ID of the block most recently decompressed for a change. It is recompressed when another one is
+    /// decompressed.
     changed: Option<Id>,
 }
 
-/// Where a block is. Valid until the log changes.
+/// The location of a block, valid until the log changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BlockPosition {
     Sealed(Position),
@@ -94,7 +99,7 @@ pub(super) enum BlockPosition {
 }
 
 impl Log {
-    /// Number of entries.
+    /// Returns the number of entries.
     #[inline]
     pub fn len(&self) -> u64 {
         self.length
@@ -105,46 +110,46 @@ impl Log {
         self.length == 0
     }
 
-    /// How many entries were ever added.
+    /// Returns the number of entries ever added.
     #[inline]
     pub fn entries_added(&self) -> u64 {
         self.entries_added
     }
 
-    /// The first entry's ID; 0-0 if there is none.
+    /// Returns the first entry's ID, or 0-0 if the stream is empty.
     #[inline]
     pub fn first_id(&self) -> Id {
         self.first_id
     }
 
-    /// The greatest ID that was ever given out or set.
+    /// Returns the highest ID ever generated or set.
     #[inline]
     pub fn last_id(&self) -> Id {
         self.last_id
     }
 
-    /// The greatest ID that XDEL deleted.
+    /// Returns the highest ID that XDEL has deleted.
     #[inline]
     pub fn max_deleted_id(&self) -> Id {
         self.max_deleted_id
     }
 
-    /// Number of blocks: what XINFO calls `radix-tree-keys`.
+    /// Returns the number of blocks, which XINFO reports as `radix-tree-keys`.
     pub fn blocks(&self) -> usize {
         self.sealed.len() + usize::from(self.tail.is_some())
     }
 
-    /// The blocks whose first ID is this or greater, in order.
+    /// Iterates over the blocks whose first ID is at least `id`.
     pub fn blocks_from(&self, id: Id) -> impl Iterator<Item = Opened<'_>> {
         self.places_from(id).filter_map(|place| self.block(place))
     }
 
-    /// What is known of these blocks without reading them.
+    /// Iterates over the metadata of the blocks whose first ID is at least `id`, without decompressing them.
     pub fn outlines_from(&self, id: Id) -> impl Iterator<Item = &Outline> {
         self.places_from(id).filter_map(|place| self.outline(place))
     }
 
-    /// The IDs that the blocks begin with, in order. They are in the index: no block is looked at.
+    /// Iterates over the first IDs of the blocks, reading only the index and the tail.
     pub fn block_ids(&self) -> impl Iterator<Item = Id> {
         let sealed = self.sealed.range(Id::MIN, Id::MAX).map(|(id, _)| id);
         sealed.chain(self.tail.as_ref().map(|tail| tail.first()))
@@ -157,17 +162,18 @@ impl Log {
         places.skip_while(move |place| self.outline(*place).is_some_and(|block| block.first() < id))
     }
 
-    /// The ID of the first block, which is what a replica is told in place of an approximate MINID; the greatest ID if there is none.
+    /// Returns the first block's ID, or the maximum ID if there is none. Replicas receive it in place of an approximate
+    /// MINID.
     pub fn first_block_id(&self) -> Id {
         self.front().and_then(|place| self.outline(place)).map_or(Id::MAX, Outline::first)
     }
 
-    /// The last entry's ID.
+    /// Returns the last entry's ID.
     pub fn last_live_id(&self) -> Option<Id> {
         self.range_reversed(Id::MIN, Id::MAX).next().map(|entry| entry.id)
     }
 
-    /// XADD: adds an entry with an ID as `new` says. At least one field; the order is kept.
+    /// Appends an entry for XADD, and returns its ID. `fields` must not be empty, and their order is kept.
     pub fn append<'f>(
         &mut self,
         new: NewId,
@@ -204,7 +210,7 @@ impl Log {
         Ok(id)
     }
 
-    /// The block for a new entry: the tail, or another one if that is full.
+    /// Returns the block for a new entry, starting a new tail if the current one is full.
     #[inline]
     fn tail_for<'f>(
         &mut self,
@@ -224,10 +230,10 @@ impl Log {
         Arc::make_mut(tail)
     }
 
-    /// Makes a block the tail.
+    /// Seals the current tail and makes `block` the new one.
     fn push_block(&mut self, block: Block) {
         if let Some(mut full) = self.tail.replace(Arc::new(block)) {
-            // A shared block stays as it is: a copy would not save anything.
+            // Do not shrink a shared block, because the copy would save nothing.
             if let Some(full) = Arc::get_mut(&mut full) {
                 full.seal();
             }
@@ -237,7 +243,7 @@ impl Log {
         }
     }
 
-    /// Compresses the block that has just become the last but [`PLAIN_BLOCKS`].
+    /// Compresses the sealed block that has just dropped out of the last [`PLAIN_BLOCKS`].
     fn compress_behind(&mut self) {
         if self.sealed.len() <= PLAIN_BLOCKS + 1 || self.attempts.next() == Packing::Plain {
             return;
@@ -251,7 +257,7 @@ impl Log {
         self.attempts.learn(became);
     }
 
-    /// Compresses a sealed block, if that saves memory; whether it is compressed now.
+    /// Compresses a sealed block if that saves memory. Returns whether it is compressed afterwards.
     fn compress(&mut self, position: Position) -> bool {
         let Some(block) = self.sealed.value_mut(position) else { return false };
         self.sealed_bytes -= block.heap_bytes();
@@ -260,7 +266,7 @@ impl Log {
         compressed
     }
 
-    /// Makes a compressed block plain for good.
+    /// Decompresses a block permanently.
     fn open_for_good(&mut self, position: Position) {
         if self.sealed.at(position).is_some_and(|(_, block)| block.is_compressed())
             && let Some(block) = self.sealed.value_mut(position)
@@ -270,7 +276,8 @@ impl Log {
         }
     }
 
-    /// To be called before a block is changed: if it is compressed, it is the one that may be left open from now on.
+    /// Must be called before a block is modified. If it is compressed, recompresses the previously modified block, so
+    /// that at most one stays decompressed.
     fn before_change(&mut self, place: BlockPosition) {
         let BlockPosition::Sealed(position) = place else { return };
         let Some((id, block)) = self.sealed.at(position) else { return };
@@ -282,7 +289,8 @@ impl Log {
         }
     }
 
-    /// Appends a block with live entries, for loading; whether its IDs are beyond those that are there.
+    /// Appends a loaded block, which must have live entries. Returns `false` unless its IDs are above the existing
+    /// ones.
     #[must_use]
     pub fn load_block(&mut self, mut block: Block) -> bool {
         debug_assert!(block.live() > 0);
@@ -303,7 +311,7 @@ impl Log {
         true
     }
 
-    /// Sets what was loaded beside the blocks; whether no entry is beyond the last ID.
+    /// Sets the loaded counters. Returns `false` if an entry is above `last_id`.
     #[must_use]
     pub fn load_counters(&mut self, last_id: Id, max_deleted_id: Id, entries_added: u64) -> bool {
         self.drop_deleted_above(last_id);
@@ -311,7 +319,8 @@ impl Log {
         self.tail.as_ref().is_none_or(|tail| tail.last() <= last_id)
     }
 
-    /// XSETID. `None` leaves the counter as it is; so does a `max_deleted_id` of 0-0, as in Redis.
+    /// Implements XSETID. As in Redis, an `entries_added` of `None` or a `max_deleted_id` of 0-0 leaves that value
+    /// unchanged.
     pub fn set_last_id(&mut self, id: Id, entries_added: Option<u64>, max_deleted_id: Id) -> Result<(), SetIdError> {
         if self.last_live_id().is_some_and(|top| id < top) {
             return Err(SetIdError::BelowTop);
@@ -319,7 +328,7 @@ impl Log {
         if entries_added.is_some_and(|added| added < self.length) {
             return Err(SetIdError::FewerThanLength);
         }
-        // Deleted entries at the end keep their IDs in the tail: a lower last ID would let new entries come in below them.
+        // Deleted entries keep their IDs in the tail, so after lowering the last ID, new entries could sort below them.
         self.drop_deleted_above(id);
         self.last_id = id;
         self.entries_added = entries_added.unwrap_or(self.entries_added);
@@ -329,7 +338,7 @@ impl Log {
         Ok(())
     }
 
-    /// Removes deleted entries beyond `id` from the tail. Redis leaves them there, and its entries out of order.
+    /// Removes deleted entries above `id` from the tail. Redis keeps them, which leaves its entries out of order.
     fn drop_deleted_above(&mut self, id: Id) {
         if let Some(tail) = &mut self.tail
             && tail.last() > id
@@ -338,7 +347,7 @@ impl Log {
         }
     }
 
-    /// Whether there is an entry with this ID.
+    /// Returns whether an entry with this ID exists.
     pub fn contains(&self, id: Id) -> bool {
         self.find(id).is_some()
     }
@@ -349,7 +358,7 @@ impl Log {
         Some((place, self.block(place)?.find(id)?))
     }
 
-    /// XDEL: whether there was such an entry.
+    /// Deletes an entry for XDEL, and returns whether it existed.
     pub fn delete(&mut self, id: Id) -> bool {
         let Some((place, head)) = self.find(id) else { return false };
         self.length -= 1;
@@ -370,7 +379,7 @@ impl Log {
         true
     }
 
-    /// XTRIM: removes entries from the beginning; how many.
+    /// Removes the oldest entries for XTRIM, and returns how many.
     pub fn trim(&mut self, keep: Keep, precision: Precision) -> u64 {
         let mut trimmed = 0;
         while let Some(place) = self.front()
@@ -400,7 +409,8 @@ impl Log {
         trimmed
     }
 
-    /// Marks entries of the first block as deleted, as far as `keep` says; how many. `before` is what was trimmed in front of it.
+    /// Marks entries of the first block as deleted until `keep` is satisfied, and returns how many. `before` is the
+    /// number of entries already trimmed with earlier blocks.
     fn trim_front(&mut self, place: BlockPosition, keep: Keep, before: u64) -> u64 {
         let mut trimmed = 0;
         if before > 0 {
@@ -418,7 +428,7 @@ impl Log {
             self.length -= 1;
             trimmed += 1;
             if last {
-                // Only deleted entries follow that MINID would have kept.
+                // The block's remaining entries, which MINID would have kept, are all deleted already.
                 self.remove_block(place);
                 self.find_first(None);
                 break;
@@ -431,7 +441,8 @@ impl Log {
         trimmed
     }
 
-    /// Finds the first live entry of the first block: behind the entry `from` of that block, or from its beginning.
+    /// Updates `first_id` and `first_at` to the first block's first live entry, searching after `from` or from the
+    /// start.
     fn find_first(&mut self, from: Option<Head>) {
         self.open_for_good(Position::FIRST);
         let first = self.front().and_then(|place| self.block(place)).and_then(|block| {
@@ -447,17 +458,17 @@ impl Log {
         (self.first_id, self.first_at) = first.unwrap_or_default();
     }
 
-    /// Where the first live entry begins in the first block.
+    /// Returns the offset of the first live entry in the first block.
     #[inline]
     pub(super) fn first_at(&self) -> usize {
         self.first_at
     }
 
-    /// The first live entry.
+    /// Returns the head of the first live entry.
     #[inline]
     fn first_head(&self) -> Option<Head> {
         let mut head = self.block(self.front()?)?.head(self.first_at, self.first_id)?;
-        // Its ID follows from one that is not known here.
+        // The decoded ID is wrong, because the previous ID is not known here.
         head.id = self.first_id;
         Some(head)
     }
@@ -472,7 +483,7 @@ impl Log {
         self.tail.as_ref().map(|_| BlockPosition::Tail)
     }
 
-    /// The block behind; `None` behind the tail.
+    /// Returns the position of the next block, or `None` after the tail.
     #[inline]
     pub(super) fn next_place(&self, place: BlockPosition) -> Option<BlockPosition> {
         let BlockPosition::Sealed(position) = place else { return None };
@@ -489,7 +500,7 @@ impl Log {
         position.map(BlockPosition::Sealed)
     }
 
-    /// The block that has the entry with this ID if any has: the last that begins at or before it.
+    /// Returns the only block that can contain `id`: the last that starts at or before it.
     #[inline]
     pub(super) fn seek(&self, id: Id) -> Option<BlockPosition> {
         if self.tail.as_ref()?.first() <= id {
@@ -518,7 +529,7 @@ impl Log {
         match place {
             BlockPosition::Sealed(position) => {
                 let block = self.sealed.value_mut(position)?;
-                // Unpacked, or a copy: it has no more room than it needs.
+                // Decompressing or copying the block changes its capacity.
                 self.sealed_bytes -= block.heap_bytes();
                 let block = Arc::make_mut(block.plain_mut());
                 self.sealed_bytes += plain_bytes(block);
@@ -539,14 +550,14 @@ impl Log {
         }
     }
 
-    /// Takes the last sealed block out: to be the next tail, which goes on growing if it has room.
+    /// Removes the last sealed block. It can become the tail again, and then grows if it has room.
     fn take_last_sealed(&mut self) -> Option<Sealed> {
         let (_, block) = self.sealed.pop_last()?;
         self.sealed_bytes -= block.heap_bytes();
         Some(block)
     }
 
-    /// See [`super::Stream::drop_some`]: frees about `budget` entries; how many.
+    /// Frees about `budget` entries, and returns how many. See [`super::Stream::drop_some`].
     pub(super) fn drop_some(&mut self, budget: usize) -> usize {
         let mut freed = self.tail.take().map_or(0, |tail| tail.live() as usize + 1);
         while freed < budget
@@ -557,7 +568,7 @@ impl Log {
         freed
     }
 
-    /// An estimate of the memory that the entries take beside this.
+    /// Estimates the heap size of the entries.
     pub fn heap_bytes(&self) -> usize {
         let tail = self.tail.as_deref().map_or(0, plain_bytes);
         self.sealed.heap_bytes() + self.sealed_bytes + tail

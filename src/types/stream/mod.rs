@@ -1,18 +1,20 @@
-//! Streams: a log of entries, each an ID and fields with values, and groups of consumers that share the work of reading it.
+//! The stream type: a log of entries, each with an ID and field-value pairs, and the consumer groups that read it.
 //!
-//! - [`Log`] has the entries, in [`block`]s of about a hundred, and the counters; [`iter`] walks over it
-//! - [`Group`] has what a consumer group knows
-//! - [`references`] tells which entries groups still need
-//! - [`sealed`] keeps the blocks between the first and the last ones compressed
-//! - [`ordered`] is the map from IDs that both are made of
-//! - [`sorted`] is the list that groups and consumers are found in by their names
-//! - [`listpack`] knows what elements take in Redis's form of a block, which says when a block is full; [`load`] is for those who read and
-//!   write that form
+//! - [`Log`] holds the counters and the entries, in [`block`]s of about a hundred. [`iter`] iterates over them.
+//! - [`Group`] holds the state of a consumer group.
+//! - [`references`] determines which entries the groups still need.
+//! - [`sealed`] compresses the blocks between the first and the last few.
+//! - [`ordered`] is the map keyed by ID that logs and groups are built on.
+//! - [`sorted`] is the list that indexes groups and consumers by name.
+//! - [`listpack`] computes element sizes in Redis's block format, which decide when a block is full. [`load`] exports
+//!   the types for reading and writing that format.
 //!
-//! Guarantees: a clone costs a pointer for some ten thousand entries and one for each group; after it, a write copies a block, a leaf or a
-//! group's list of leaves, never a whole stream. No operation but a trim and the deletion of a consumer takes longer the more there is.
+//! Guarantees
+//! - A clone costs one pointer per about ten thousand entries and one per group. Afterwards a write copies a block, a
+//!   leaf or a group's list of leaves, never the whole stream.
+//! - Only trimming and deleting a consumer take time that grows with the amount of data.
 //!
-//! Knows nothing of commands, replies and files.
+//! Knows nothing about commands, replies or files.
 
 mod block;
 mod group;
@@ -33,7 +35,7 @@ pub use id::{BoundError, Id, MAX_ID_TEXT, NewId};
 pub use iter::{Entries, Range, RangeReversed};
 pub use log::{AppendError, Keep, Log, Precision, SetIdError};
 
-/// The parts of blocks.
+/// Block internals, for serialising and loading streams.
 pub mod load {
     pub use super::block::{Block, Delta, Fields, State, Stored, flags, read_flags};
     pub use super::sealed::Opened;
@@ -49,7 +51,7 @@ use sorted::{ItemPosition, Sorted};
 #[derive(Clone, Default)]
 pub struct Stream {
     log: Log,
-    /// In the order of their names.
+    /// Consumer groups in name order.
     groups: Sorted<Arc<Group>>,
 }
 
@@ -58,7 +60,7 @@ impl Stream {
         Self::default()
     }
 
-    /// The entries.
+    /// Returns the log of entries.
     #[inline]
     pub fn log(&self) -> &Log {
         &self.log
@@ -69,7 +71,7 @@ impl Stream {
         &mut self.log
     }
 
-    /// Number of entries.
+    /// Returns the number of entries.
     #[inline]
     pub fn len(&self) -> u64 {
         self.log.len()
@@ -89,18 +91,18 @@ impl Stream {
         self.groups.get(place).map(|group| &**group)
     }
 
-    /// A group to write to: if a clone shares it, its list of leaves is copied.
+    /// Returns a group for writing. If a clone shares it, its list of leaves is copied first.
     pub fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
         self.parts_mut(name).map(|(_, group)| group)
     }
 
-    /// A group to write to while entries are read.
+    /// Returns the log for reading together with a group for writing.
     pub fn parts_mut(&mut self, name: &[u8]) -> Option<(&Log, &mut Group)> {
         let place = self.place(name).ok()?;
         Some((&self.log, Arc::make_mut(self.groups.get_mut(place)?)))
     }
 
-    /// All groups, in the order of their names.
+    /// Iterates over the groups in name order.
     pub fn groups(&self) -> impl Iterator<Item = &Group> + '_ {
         self.groups.iter().map(|group| &**group)
     }
@@ -109,12 +111,12 @@ impl Stream {
         self.groups.len()
     }
 
-    /// Adds a group; whether there was none of this name.
+    /// Creates a group. Returns `false` if the name is taken.
     pub fn create_group(&mut self, name: &[u8], last_id: Id, entries_read: Option<i64>) -> bool {
         self.load_group(Arc::new(Group::new(name, last_id, entries_read)))
     }
 
-    /// Adds a group that was loaded; whether there was none of its name.
+    /// Adds a loaded group. Returns `false` if the name is taken.
     #[must_use]
     pub fn load_group(&mut self, group: Arc<Group>) -> bool {
         let Err(place) = self.place(group.name()) else { return false };
@@ -122,8 +124,8 @@ impl Stream {
         true
     }
 
-    /// Adds what comes behind, as part of the same stream: its entries and groups; its counters are those of all from now on. Whether its IDs
-    /// are beyond those that are there, and its groups new.
+    /// Appends the entries and groups of a later part of the same stream, and adopts its counters. Returns `false`
+    /// unless its IDs are above the existing ones and its groups are new.
     #[must_use]
     pub fn append(&mut self, part: &Stream) -> bool {
         let (log, end) = (&mut self.log, &part.log);
@@ -132,13 +134,14 @@ impl Stream {
             && part.groups.iter().all(|group| self.load_group(Arc::clone(group)))
     }
 
-    /// Takes a group out: as all that a stream has, to be freed as one, bit by bit.
+    /// Removes a group, and returns it wrapped in an otherwise empty stream so that it can be freed lazily.
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Stream> {
         let group = self.groups.remove(self.place(name).ok()?)?;
         Some(Stream { log: Log::default(), groups: Sorted::of(group) })
     }
 
-    /// Frees about `budget` entries, pending ones included; whether there is more. Leaves a stream that is good for nothing else.
+    /// Frees about `budget` entries, including pending ones, and returns whether more remain. The stream is unusable
+    /// afterwards.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         let mut freed = self.log.drop_some(budget);
         while freed < budget
@@ -153,7 +156,7 @@ impl Stream {
         self.log.blocks() > 0 || !self.groups.is_empty()
     }
 
-    /// An estimate of the memory that it takes beside this itself; looks at a few groups and consumers.
+    /// Estimates the heap size from a sample of the groups and consumers.
     pub fn heap_bytes(&self) -> usize {
         let group = |group: &Arc<Group>| 16 + size_of::<Group>() + group.heap_bytes();
         self.log.heap_bytes() + self.groups.heap_bytes(group)

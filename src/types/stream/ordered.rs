@@ -1,14 +1,15 @@
-//! An ordered map from IDs to values in two levels: leaves of some hundred entries, and a list of the leaves.
+//! A two-level ordered map from stream IDs to values: leaves of about a hundred entries, and a list of the leaves.
 //!
 //! Invariants
-//! - IDs rise strictly through the leaves; no leaf is empty; the list knows each leaf's first ID
-//! - a leaf is shared by clones until one of them writes to it: a clone costs one pointer a leaf, a write to a shared leaf a copy of that one
-//! - what is appended at the end leaves full leaves behind; a leaf below a quarter joins a neighbour when both fit in three quarters
+//! - IDs are strictly increasing across leaves, no leaf is empty, and the list stores each leaf's first ID.
+//! - Leaves are shared between clones and copied on write, so a clone costs one pointer per leaf.
+//! - Appending fills leaves completely. A leaf less than a quarter full joins a neighbour if the result is at most
+//!   three quarters full.
 //!
-//! It has three uses: the blocks of a stream, the pending entries of a group, and the pending IDs of a consumer.
+//! It holds the blocks of a stream, the pending entries of a group, and the pending IDs of a consumer.
 //!
-//! Not a B+ tree like the other ordered containers: IDs are appended at one end and mostly removed at the other, which takes constant time here, and a cursor
-//! is two indexes instead of a path.
+//! Unlike the other ordered containers, it is not a B+ tree. IDs are appended at one end and mostly removed at the
+//! other, which takes constant time here, and a cursor is two indexes instead of a path.
 
 use std::collections::VecDeque;
 use std::mem::size_of;
@@ -16,12 +17,12 @@ use std::sync::Arc;
 
 use super::id::Id;
 
-/// Entries of a leaf; few in tests so that leaves split and join.
+/// Maximum entries per leaf. Small in tests, so that leaves split and join.
 pub const LEAF: usize = if cfg!(test) { 8 } else { 128 };
 const SPARSE: usize = LEAF / 4;
 const JOINED: usize = LEAF / 4 * 3;
 
-/// Bytes of an `Arc`'s counters.
+/// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
 
 #[derive(Clone)]
@@ -41,7 +42,7 @@ impl<V> Clone for Top<V> {
     }
 }
 
-/// IDs apart from values, so that a search reads only IDs.
+/// A leaf stores IDs separately from values, so that a search reads only IDs.
 struct Leaf<V> {
     ids: Vec<Id>,
     values: Vec<V>,
@@ -55,7 +56,7 @@ impl<V> Leaf<V> {
 
 impl<V: Clone> Clone for Leaf<V> {
     fn clone(&self) -> Self {
-        // Room as pushing makes it, so that no leaf ever has room for more than LEAF.
+        // Use a power of two, as pushing does, so that the capacity never grows beyond the maximum leaf length.
         let mut copy = Self::with_capacity(self.ids.len().next_power_of_two().min(LEAF));
         copy.ids.extend_from_slice(&self.ids);
         copy.values.extend_from_slice(&self.values);
@@ -63,7 +64,7 @@ impl<V: Clone> Clone for Leaf<V> {
     }
 }
 
-/// Where an entry is. Valid until the map changes.
+/// The location of an entry, valid until the map changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     leaf: usize,
@@ -113,7 +114,7 @@ impl<V: Clone> Ordered<V> {
         Some((*leaf.ids.get(position.slot)?, &leaf.values[position.slot]))
     }
 
-    /// The position behind; of no entry if it was the last.
+    /// Returns the next position, which is past the end after the last entry.
     #[inline]
     pub fn next(&self, position: Position) -> Position {
         match self.leaves.get(position.leaf) {
@@ -131,7 +132,7 @@ impl<V: Clone> Ordered<V> {
         Some(Position { leaf, slot: self.leaves.get(leaf)?.leaf.ids.len() - 1 })
     }
 
-    /// The leaf that has the ID if any has.
+    /// Returns the only leaf that can contain `id`.
     #[inline]
     fn leaf_of(&self, id: Id) -> usize {
         self.leaves.partition_point(|top| top.first <= id).saturating_sub(1)
@@ -144,7 +145,7 @@ impl<V: Clone> Ordered<V> {
         Some(Position { leaf, slot })
     }
 
-    /// The last entry with this ID or a lower one.
+    /// Returns the position of the last entry with an ID of at most `id`.
     #[inline]
     pub fn floor(&self, id: Id) -> Option<Position> {
         let leaf = self.leaf_of(id);
@@ -152,7 +153,7 @@ impl<V: Clone> Ordered<V> {
         Some(Position { leaf, slot })
     }
 
-    /// The first entry with this ID or a higher one; a position of no entry if there is none.
+    /// Returns the position of the first entry with an ID of at least `id`, or a past-the-end position.
     #[inline]
     pub fn ceiling(&self, id: Id) -> Position {
         let leaf = self.leaf_of(id);
@@ -179,7 +180,7 @@ impl<V: Clone> Ordered<V> {
         Arc::make_mut(&mut top.leaf).values.get_mut(position.slot)
     }
 
-    /// Puts a value in; the one that it replaces comes back.
+    /// Inserts a value, and returns the one that it replaces, if any.
     #[inline]
     pub fn insert(&mut self, id: Id, value: V) -> Option<V> {
         match self.last() {
@@ -191,7 +192,7 @@ impl<V: Clone> Ordered<V> {
         }
     }
 
-    /// Appends an ID beyond the last.
+    /// Appends an entry whose ID is above all others.
     #[inline]
     fn push(&mut self, id: Id, value: V) {
         self.len += 1;
@@ -203,7 +204,7 @@ impl<V: Clone> Ordered<V> {
             leaf.values.push(value);
             return;
         }
-        // The first leaf begins small, later ones are going to be filled.
+        // The first leaf starts small. Later ones are likely to fill up.
         let mut leaf = Leaf::with_capacity(if self.leaves.is_empty() { 1 } else { LEAF });
         leaf.ids.push(id);
         leaf.values.push(value);
@@ -292,7 +293,7 @@ impl<V: Clone> Ordered<V> {
         }
     }
 
-    /// Keeps the entries for which `keep` says so. Leaves that lose nothing are not written to.
+    /// Keeps only the entries that satisfy `keep`. Leaves that lose nothing are not written to.
     pub fn retain(&mut self, mut keep: impl FnMut(Id, &V) -> bool) {
         let mut kept = Self::default();
         for mut top in std::mem::take(&mut self.leaves) {
@@ -315,19 +316,19 @@ impl<V: Clone> Ordered<V> {
         *self = kept;
     }
 
-    /// The entries from `start` to `end`, both included.
+    /// Iterates over the entries in `start..=end`.
     #[inline]
     pub fn range(&self, start: Id, end: Id) -> Range<'_, V> {
         Range { map: self, position: self.ceiling(start), end }
     }
 
-    /// Frees about `budget` values; how many.
+    /// Frees about `budget` values, and returns how many.
     pub fn drop_some(&mut self, budget: usize) -> usize {
         let mut freed = 0;
         while freed < budget
             && let Some(mut top) = self.leaves.pop_back()
         {
-            // A leaf that a clone still has is let go of, it frees nothing.
+            // Dropping a leaf that a clone shares frees nothing.
             let Some(leaf) = Arc::get_mut(&mut top.leaf) else {
                 self.len -= top.leaf.ids.len();
                 freed += 1;
@@ -345,7 +346,8 @@ impl<V: Clone> Ordered<V> {
         freed
     }
 
-    /// An estimate of the memory, without what values own. Leaves are taken for allocated whole, which all but a lone one are.
+    /// Estimates the heap size, excluding memory owned by the values. Assumes that leaves have full capacity, unless
+    /// there is only one.
     pub fn heap_bytes(&self) -> usize {
         let entry = size_of::<Id>() + size_of::<V>();
         let entries = match (self.leaves.len(), self.leaves.front()) {
@@ -395,7 +397,7 @@ fn append<V: Clone>(left: &mut Top<V>, right: Top<V>) {
     }
 }
 
-/// See [`Ordered::range`].
+/// The iterator returned by [`IdMap::range`].
 pub struct Range<'a, V> {
     map: &'a Ordered<V>,
     position: Position,

@@ -1,26 +1,28 @@
-//! Which entries consumer groups still need, and trimming that takes account of it.
+//! Determines which entries consumer groups still need, for trims that take this into account.
 
 use super::block::State;
 use super::{Id, Keep, Log, Precision, Stream};
 
 impl Stream {
-    /// Whether a group has yet to read or to acknowledge this ID.
+    /// Returns whether any group has yet to read or acknowledge this ID.
     pub fn is_referenced(&self, id: Id) -> bool {
         self.groups().any(|group| group.last_id < id || group.get_pending(id).is_some())
     }
 
-    /// The greatest ID that all groups have read.
+    /// Returns the highest ID that all groups have read.
     pub fn read_by_all(&self) -> Id {
         self.groups().map(|group| group.last_id).min().unwrap_or(Id::MAX)
     }
 }
 
 impl Log {
-    /// Visits the entries up to `end` that a trim may remove, oldest first; `goes` says whether one counts as removed. Changes nothing.
+    /// Visits the entries up to `end` that a trim may remove, oldest first, without changing anything. `is_removed`
+    /// returns whether an entry counts as removed.
     ///
-    /// It stops where a trim with DELREF or ACKED stops in Redis 8.2, whose replica has to remove the same entries: after the first block that could
-    /// not go as a whole, and for an approximate trim before a block that could exceed the limit.
-    pub fn select_for_trim(&self, keep: Keep, precision: Precision, end: Id, mut goes: impl FnMut(Id) -> bool) {
+    /// Stops where a trim with DELREF or ACKED stops in Redis 8.2, because a Redis replica must remove the same
+    /// entries. That is after the first block that cannot be removed entirely, or, for an approximate trim, before a
+    /// block that could exceed the limit.
+    pub fn select_for_trim(&self, keep: Keep, precision: Precision, end: Id, mut is_removed: impl FnMut(Id) -> bool) {
         let mut selected = 0;
         for block in self.blocks_from(Id::MIN) {
             let entries = u64::from(block.live());
@@ -39,7 +41,7 @@ impl Log {
                 if is_done || head.id > end {
                     return;
                 }
-                selected += u64::from(goes(head.id));
+                selected += u64::from(is_removed(head.id));
             }
             if is_last {
                 return;

@@ -1,4 +1,4 @@
-//! Sealed blocks of a stream: no longer appended to and rarely read, so most are kept compressed.
+//! Sealed stream blocks. They are never appended to and rarely read, so most are stored compressed.
 
 use std::mem::size_of;
 use std::ops::Deref;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use super::block::{Block, Outline};
 use crate::types::lz4::{Lz4, decompress};
 
-/// An `Arc`'s counters.
+/// Size of an `Arc`'s reference counts.
 const COUNTER_BYTES: usize = 16;
 
-/// A sealed block. Clones share it until one is changed.
+/// A sealed block, shared between clones and copied on write.
 #[derive(Clone)]
 pub enum Sealed {
     Plain(Arc<Block>),
@@ -24,10 +24,10 @@ pub struct Compressed {
     data: Box<[u8]>,
 }
 
-/// A block to read from.
+/// A block opened for reading.
 pub enum Opened<'a> {
     Stored(&'a Block),
-    /// For the reader only.
+    /// A temporary decompressed copy.
     Unpacked(Block),
 }
 
@@ -60,14 +60,14 @@ impl Sealed {
         }
     }
 
-    /// The block, uncompressed from now on.
+    /// Decompresses the block in place if necessary, and returns it.
     pub fn plain_mut(&mut self) -> &mut Arc<Block> {
         if let Sealed::Compressed(block) = self {
             *self = Sealed::Plain(Arc::new(block.unpack()));
         }
         match self {
             Sealed::Plain(block) => block,
-            Sealed::Compressed(_) => unreachable!("it is plain now"),
+            Sealed::Compressed(_) => unreachable!("the block was just decompressed"),
         }
     }
 
@@ -78,7 +78,7 @@ impl Sealed {
         }
     }
 
-    /// Compresses the block, if that saves memory; whether it is compressed now.
+    /// Compresses the block if that saves memory. Returns whether it is compressed afterwards.
     pub fn compress(&mut self, lz4: &mut Lz4) -> bool {
         let Sealed::Plain(block) = self else { return true };
         let Some(data) = lz4.compress(block.run()) else { return false };
@@ -91,7 +91,7 @@ impl Sealed {
         matches!(self, Sealed::Compressed(_))
     }
 
-    /// Bytes that it takes beside this itself.
+    /// Returns the block's heap size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         match self {
@@ -109,7 +109,7 @@ impl Compressed {
     }
 }
 
-/// Bytes of a shared block.
+/// Returns the heap size of an uncompressed block in an `Arc`.
 #[inline]
 pub fn plain_bytes(block: &Block) -> usize {
     COUNTER_BYTES + size_of::<Block>() + block.run_capacity()

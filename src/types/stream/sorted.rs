@@ -1,20 +1,21 @@
-//! A sorted list in chunks (leaves): the index of consumer groups and of consumers by name.
+//! A sorted list stored in chunks (leaves), which indexes consumer groups and consumers by name.
 //!
 //! Invariants
-//! - no leaf is empty, none has more than [`LEAF`] items
-//! - so an insertion or a removal moves one leaf's items, or the list of the leaves, however many items there are
+//! - Every leaf has 1 to [`MAX_LEAF_LEN`] items, so an insertion or removal moves only one leaf's items or the list of
+//!   leaves.
 //!
-//! The caller supplies the comparison, since the sort keys are outside the items.
+//! The caller supplies the comparison, because the sort keys are stored outside the items.
 //!
-//! Separate from [`ordered`](super::ordered), which stores a key beside each value: an item here is a 4-byte number or a pointer, and names are not copied.
+//! Separate from [`ordered`](super::ordered), which stores a key with each value. An item here is a 4-byte number or a
+//! pointer, and names are not copied.
 
 use std::cmp::Ordering;
 
-/// Items of a leaf.
+/// Maximum items per leaf.
 const LEAF: usize = 512;
-/// Leaves that [`Sorted::sample`] looks at.
+/// Maximum leaves that [`SortedList::sample`] reads.
 const SAMPLED_LEAVES: usize = 8;
-/// Items that it returns at most.
+/// Maximum items that [`SortedList::sample`] returns.
 const SAMPLES: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -23,7 +24,7 @@ pub struct Sorted<T> {
     len: usize,
 }
 
-/// Where an item is, or belongs. Valid until the list changes.
+/// The location or insertion point of an item, valid until the list changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ItemPosition {
     leaf: usize,
@@ -37,7 +38,7 @@ impl<T> Default for Sorted<T> {
 }
 
 impl<T> Sorted<T> {
-    /// A list of one.
+    /// Creates a list with one item.
     pub fn of(item: T) -> Self {
         Self { leaves: vec![vec![item]], len: 1 }
     }
@@ -52,11 +53,11 @@ impl<T> Sorted<T> {
         self.len == 0
     }
 
-    /// Where the item is that `compare` finds equal to what is looked for, or else where that belongs.
+    /// Binary-searches with `compare`. Returns the item's position, or `Err` with its insertion point.
     #[inline]
     pub fn find(&self, compare: impl Fn(&T) -> Ordering) -> Result<ItemPosition, ItemPosition> {
         let begins_before = |leaf: &Vec<T>| leaf.first().is_some_and(|first| compare(first) != Ordering::Greater);
-        // Nearly all lists are one leaf, which is then searched from its middle.
+        // Nearly all lists have a single leaf, so skip the search among leaves.
         let leaf = if self.leaves.len() > 1 { self.leaves.partition_point(begins_before).saturating_sub(1) } else { 0 };
         let Some(items) = self.leaves.get(leaf) else { return Err(ItemPosition { leaf, slot: 0 }) };
         match items.binary_search_by(&compare) {
@@ -75,7 +76,7 @@ impl<T> Sorted<T> {
         self.leaves.get_mut(place.leaf)?.get_mut(place.slot)
     }
 
-    /// Puts an item where [`Self::find`] has said that it belongs.
+    /// Inserts an item at the insertion point that [`Self::find`] returned.
     pub fn insert(&mut self, ItemPosition { leaf: at, slot }: ItemPosition, item: T) {
         self.len += 1;
         let is_last = at + 1 == self.leaves.len();
@@ -86,7 +87,7 @@ impl<T> Sorted<T> {
             return leaf.insert(slot, item);
         }
         let right = if is_last && slot == leaf.len() {
-            // What comes in order leaves full leaves behind.
+            // Start a new leaf, so that ascending insertions leave full leaves.
             vec![item]
         } else {
             let half = leaf.len() / 2;
@@ -124,7 +125,7 @@ impl<T> Sorted<T> {
         self.leaves.iter().flatten()
     }
 
-    /// A few items from all over the list; of a short one, all.
+    /// Iterates over a few evenly spaced items, or over all items of a short list.
     fn sample(&self) -> impl Iterator<Item = &T> {
         let step = self.leaves.len().div_ceil(SAMPLED_LEAVES).max(1);
         let of_each = SAMPLES / self.leaves.len().clamp(1, SAMPLED_LEAVES);
@@ -132,7 +133,7 @@ impl<T> Sorted<T> {
         self.leaves.iter().step_by(step).flat_map(move |leaf| leaf.iter().step_by(items(leaf)))
     }
 
-    /// An estimate of the memory: `bytes` says what belongs to an item, and is asked about a few of them.
+    /// Estimates the heap size. `bytes` returns the memory that an item owns, and is called only for a sample.
     pub fn heap_bytes(&self, bytes: impl Fn(&T) -> usize) -> usize {
         let (count, sum) = self.sample().fold((0, 0), |(count, sum), item| (count + 1, sum + bytes(item)));
         self.leaves.len() * size_of::<Vec<T>>() + self.len * size_of::<T>() + sum * self.len / count.max(1)
@@ -157,7 +158,7 @@ mod tests {
         for round in 0..60_000 {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             let item = (state >> 33) % 20_000;
-            // Grows first, and shrinks to nothing in the end.
+            // Grow first, then shrink to empty.
             let removes = if round < 30_000 { state >> 62 == 0 } else { state >> 62 != 0 };
             match list.find(|other: &u64| other.cmp(&item)) {
                 Ok(place) if removes => assert_eq!((list.remove(place), model.remove(&item)), (Some(item), true)),
@@ -177,7 +178,7 @@ mod tests {
         assert!(model.is_empty() && list.is_empty());
     }
 
-    /// Each item belongs before all others: a plain list would move them all, and take minutes.
+    /// Inserts each item at the front. A plain vector would shift all items each time and take minutes.
     #[test]
     fn no_order_of_arrival_takes_long() {
         const ITEMS: u32 = 1_500_000;

@@ -1,4 +1,4 @@
-//! Streams against plain models.
+//! Model tests of streams against standard collections.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::*;
 
 pub(crate) type Texts = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What a stream has to hold.
+/// The expected contents of a stream.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct Model {
     entries: BTreeMap<Id, Texts>,
@@ -98,7 +98,7 @@ pub(crate) fn op() -> impl Strategy<Value = Op> {
 }
 
 fn name(of: u8) -> Vec<u8> {
-    // One looks like a number, which RDB data stores in another way.
+    // One name is numeric, because RDB data encodes numbers differently.
     if of == 1 { b"12".to_vec() } else { format!("name-{of}").into_bytes() }
 }
 
@@ -117,7 +117,7 @@ fn nth_pending(model: &Model, group: &[u8], nth: usize) -> Option<Id> {
     pending.keys().nth(nth % pending.len().max(1)).copied()
 }
 
-/// Does the same to both.
+/// Applies an operation to both the stream and the model.
 pub(crate) fn apply(stream: &mut Stream, model: &mut Model, op: &Op) {
     match op {
         Op::Append { .. } | Op::AppendAuto { .. } => append(stream, model, op),
@@ -184,7 +184,7 @@ fn trim(stream: &mut Stream, model: &mut Model, op: &Op) {
     let trimmed = stream.log_mut().trim(keep, precision);
     match precision {
         Precision::Exact => assert_eq!(trimmed, most),
-        // Less than a block stays.
+        // Less than one block of excess entries remains.
         Precision::WholeBlocks { limit: 0 } => {
             assert!(trimmed <= most && most - trimmed < u64::from(LIMITS.max_entries))
         }
@@ -272,7 +272,7 @@ pub(crate) fn texts_of(entry: &Entry<'_>) -> Texts {
     entry.fields().map(|(field, value)| (field.to_vec(), value.to_vec())).collect()
 }
 
-/// What the stream holds.
+/// Converts a stream's contents to a model.
 pub(crate) fn model_of(stream: &Stream) -> Model {
     let group = |group: &Group| {
         let owner = |owner: Owner| group.consumer(owner).unwrap().name().to_vec();
@@ -467,7 +467,7 @@ fn streams_move_between_cores() {
     movable::<Stream>();
 }
 
-/// Which blocks are compressed, the tail left out.
+/// Returns whether each sealed block is compressed.
 fn compressed(stream: &Stream) -> Vec<bool> {
     stream.log().sealed.range(Id::MIN, Id::MAX).map(|(_, block)| block.is_compressed()).collect()
 }
@@ -479,13 +479,13 @@ fn blocks_between_the_first_and_the_last_are_compressed() {
     let blocks = compressed(&stream).len();
     assert_eq!(compressed(&stream), shape(&[0, blocks - 2, blocks - 1], blocks));
     let ids: Vec<Id> = stream.log().blocks_from(Id::MIN).map(|block| block.first()).collect();
-    // Only the block that was changed last stays open.
+    // Only the most recently modified block stays decompressed.
     for at in [3, 4, 2] {
         assert!(stream.log_mut().delete(ids[at]));
         stream.check();
         assert_eq!(compressed(&stream), shape(&[0, at, blocks - 2, blocks - 1], blocks));
     }
-    // What is first now is open, and stays so.
+    // The new first block is decompressed permanently.
     assert!(stream.log_mut().trim(Keep::From(ids[5]), Precision::Exact) > 0);
     stream.check();
     assert_eq!(compressed(&stream), shape(&[0, blocks - 7, blocks - 6], blocks - 5));

@@ -1,13 +1,14 @@
-//! The compact form of a sorted set: a packed run of name and score, name and score, in order.
+//! The compact encoding of a sorted set: a packed run of alternating names and scores, in sort order.
 //!
-//! A score that is a whole number is an integer item. Any other is a string item: the bytes of the double, highest first, without the
-//! zeros at the end; if that should read as an integer's text, a byte and all eight.
+//! An integral score is an integer item. Any other score is a string item with the double's big-endian bytes, without
+//! trailing zero bytes. If those would parse as an integer's text, the item is a marker byte and all eight bytes
+//! instead.
 //!
 //! Invariants
-//! - entries are in the order of [`Probe`], each name is there once
-//! - within [`Limits`] when written; limits may be lowered later, so readers take any number of entries
+//! - Entries are in [`Probe`] order, and each name appears once.
+//! - A run is within [`Limits`] when written. Limits can be lowered later, so readers accept any number of entries.
 //!
-//! Readers take the run, writers append the new run to `out`.
+//! Read functions take the run. Write functions append the new run to `out`.
 
 use std::ops::Range;
 
@@ -15,29 +16,29 @@ use super::Change;
 use super::order::{LexBound, Probe, ScoreBound, score_key};
 use crate::types::packed::{self, Item, MAX_INTEGER_TEXT};
 
-/// What may be compact.
+/// The size limits of a compact sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// `zset-max-listpack-entries`.
     pub entries: usize,
-    /// `zset-max-listpack-value`: bytes of a name.
+    /// `zset-max-listpack-value`: the maximum length of a name.
     pub value: usize,
 }
 
 impl Limits {
     pub const REDIS: Self = Self { entries: 128, value: 64 };
 
-    /// Whether a set stays compact with `len` elements, one of which is new and has that name.
+    /// Returns whether a set can stay compact with `len` elements, including a new one called `name`.
     pub fn admit(self, len: usize, name: &[u8]) -> bool {
         len <= self.entries && name.len() <= self.value
     }
 }
 
-/// Whole numbers up to this are stored as integers; beyond it doubles have gaps, and few have so many bytes.
+/// The largest magnitude stored as an integer. Beyond it, doubles skip integers and usually encode shorter as strings.
 const MAX_WHOLE: f64 = (1u64 << 53) as f64;
-/// The first byte of a score in full.
+/// The marker byte before a score stored with all eight bytes.
 const FULL: u8 = u8::MAX;
-/// Entries that are walked backwards at a time, from the offsets on the stack.
+/// Entries per batch in reverse iteration, which keeps their offsets on the stack.
 const BLOCK: usize = 128;
 
 /// A name and its score.
@@ -48,7 +49,7 @@ pub struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// Whether it is before the probe.
+    /// Returns whether the entry sorts before `probe`.
     fn is_before(&self, probe: &Probe<'_>) -> bool {
         let score = score_key(self.score);
         score < probe.score || score == probe.score && self.with_name(|name| name < probe.name)
@@ -62,7 +63,7 @@ impl Entry<'_> {
     }
 }
 
-/// Appends an entry, which must be behind all before it.
+/// Appends an entry, which must sort after all existing ones.
 pub fn push(out: &mut Vec<u8>, score: f64, name: &[u8]) {
     packed::push(out, name);
     push_score(out, score);
@@ -70,7 +71,7 @@ pub fn push(out: &mut Vec<u8>, score: f64, name: &[u8]) {
 
 fn push_score(out: &mut Vec<u8>, score: f64) {
     let whole = score as i64;
-    // Of minus zero too, as in Redis: only a large set keeps its sign.
+    // As in Redis, negative zero becomes the integer 0. Only the full encoding keeps its sign.
     if score.abs() <= MAX_WHOLE && whole as f64 == score {
         return packed::push_item(out, Item::Int(whole));
     }
@@ -97,14 +98,14 @@ fn score_of(item: Item<'_>) -> f64 {
     }
 }
 
-/// Walks entries from a place in the run on.
+/// An iterator over the entries of a run.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     items: packed::Items<'a>,
 }
 
 impl Entries<'_> {
-    /// Where the next entry begins in the run.
+    /// Returns the offset of the next entry in the run.
     #[inline]
     fn offset(&self) -> usize {
         self.items.offset()
@@ -122,23 +123,23 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// All entries, lowest first.
+/// Iterates over all entries in ascending order.
 #[inline]
 pub fn entries(run: &[u8]) -> Entries<'_> {
     Entries { items: packed::items(run) }
 }
 
-/// How many entries there are.
+/// Returns the number of entries.
 pub fn len(run: &[u8]) -> usize {
     packed::items(run).count() / 2
 }
 
-/// Rank and score of a name.
+/// Returns the rank and score of `name`.
 pub fn find(run: &[u8], name: &[u8]) -> Option<(usize, f64)> {
     let name = Item::of(name);
     let mut items = packed::items(run);
     let mut rank = 0;
-    // A score is decoded only where it is asked for.
+    // Decode only the score of the matching entry.
     while let (Some(item), Some(score)) = (items.next(), items.next()) {
         if item == name {
             return Some((rank, score_of(score)));
@@ -148,12 +149,12 @@ pub fn find(run: &[u8], name: &[u8]) -> Option<(usize, f64)> {
     None
 }
 
-/// The entry of a rank.
+/// Returns the entry at `rank`.
 pub fn get(run: &[u8], rank: usize) -> Option<Entry<'_>> {
     entries(run).nth(rank)
 }
 
-/// Sets the score of a name. `out` gets the new run, unless nothing changes.
+/// Sets the score of `name`. Writes the new run to `out` only if something changes.
 pub fn insert(run: &[u8], score: f64, name: &[u8], out: &mut Vec<u8>) -> Change {
     let item = Item::of(name);
     let probe = Probe::of(score, name);
@@ -193,16 +194,16 @@ pub fn insert(run: &[u8], score: f64, name: &[u8], out: &mut Vec<u8>) -> Change 
     }
 }
 
-/// What [`update`] comes to.
+/// The result of [`update`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Update {
     Done(Change),
-    /// The name would be one too many, or is too long: the set has to become full.
+    /// Adding the name would exceed the limits, so the set must be converted to the full encoding.
     TooMuch,
 }
 
-/// Sets the score that `decide` makes of the present one; nothing changes for `None` or an equal score. `out` gets the new run, unless
-/// nothing changes.
+/// Sets the score of `name` to what `decide` returns for the current score. `None` or an equal score changes nothing.
+/// Writes the new run to `out` only if something changes.
 pub fn update(
     run: &[u8],
     name: &[u8],
@@ -227,14 +228,14 @@ pub fn update(
     }
 }
 
-/// Removes a name and returns its score. `out` gets the new run, unless the name is not there.
+/// Removes `name` and returns its score. Writes the new run to `out` only if the name was present.
 pub fn remove(run: &[u8], name: &[u8], out: &mut Vec<u8>) -> Option<f64> {
     let (rank, score) = find(run, name)?;
     remove_range(run, rank..rank + 1, out);
     Some(score)
 }
 
-/// Removes entries by rank and returns how many. `out` gets the new run in any case.
+/// Removes entries by rank and returns how many. Always writes the new run to `out`.
 pub fn remove_range(run: &[u8], ranks: Range<usize>, out: &mut Vec<u8>) -> usize {
     let mut walk = entries(run);
     let skipped = walk.by_ref().take(ranks.start).count();
@@ -245,13 +246,13 @@ pub fn remove_range(run: &[u8], ranks: Range<usize>, out: &mut Vec<u8>) -> usize
     removed
 }
 
-/// The ranks of the entries between two scores.
+/// Returns the ranks of the entries between two scores.
 pub fn score_range(run: &[u8], min: ScoreBound, max: ScoreBound) -> Range<usize> {
     range(run, |entry| min.admits_from_below(entry.score), |entry| max.admits_from_above(entry.score))
 }
 
-/// The ranks of the entries between two names. All scores should be the same; where they are not, the answer is that of Redis, which looks
-/// at the first and the last entry and then goes from the lowest on.
+/// Returns the ranks of the entries between two names. All scores should be equal. If they are not, the result matches
+/// Redis, which checks the first and last entry and then scans upwards.
 pub fn lex_range(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
     if !ends_admit(run, min, max) {
         return 0..0;
@@ -263,7 +264,7 @@ pub fn lex_range(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usiz
     )
 }
 
-/// The same, as Redis finds it for a reversed range: from the highest on.
+/// Like [`lex_range`], but matches Redis's result for a reversed range, which scans downwards.
 pub fn lex_range_from_above(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
     if !ends_admit(run, min, max) {
         return 0..0;
@@ -280,7 +281,7 @@ pub fn lex_range_from_above(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) ->
     found
 }
 
-/// Whether the last name is not before the range, and the first not behind it.
+/// Returns whether the last name satisfies `min` and the first satisfies `max`.
 fn ends_admit(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> bool {
     let mut walk = entries(run);
     let Some(first) = walk.next() else { return false };
@@ -288,32 +289,32 @@ fn ends_admit(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> bool {
     last.with_name(|name| min.admits_from_below(name)) && first.with_name(|name| max.admits_from_above(name))
 }
 
-/// From the first entry that `min` admits to the last before one that `max` refuses.
+/// Returns the ranks from the first entry that satisfies `min` up to, but excluding, the next that fails `max`.
 fn range(run: &[u8], min: impl Fn(&Entry<'_>) -> bool, max: impl Fn(&Entry<'_>) -> bool) -> Range<usize> {
     let mut walk = entries(run).enumerate().skip_while(|(_, entry)| !min(entry)).peekable();
     let Some((start, _)) = walk.peek().copied() else { return 0..0 };
     start..start + walk.take_while(|(_, entry)| max(entry)).count()
 }
 
-/// The entries of these ranks, as far as there are any, lowest first.
+/// Iterates over the entries in `ranks` in ascending order. Ranks beyond the end are ignored.
 pub fn ascending(run: &[u8], ranks: Range<usize>) -> impl Iterator<Item = Entry<'_>> {
     entries(run).skip(ranks.start).take(ranks.len())
 }
 
-/// The entries of these ranks, as far as there are any, highest first.
+/// Iterates over the entries in `ranks` in descending order. Ranks beyond the end are ignored.
 pub fn descending(run: &[u8], ranks: Range<usize>) -> Descending<'_> {
     let end = ranks.end.min(len(run));
     Descending { run, start: ranks.start.min(end), block: end, left: 0, offsets: [0; BLOCK] }
 }
 
-/// See [`descending`].
+/// The iterator returned by [`descending`].
 #[derive(Clone, Debug)]
 pub struct Descending<'a> {
     run: &'a [u8],
     start: usize,
-    /// Rank of the first entry whose offset is there.
+    /// Rank of the first entry in `offsets`.
     block: usize,
-    /// How many offsets are not used up.
+    /// Number of `offsets` not yet consumed.
     left: usize,
     offsets: [u32; BLOCK],
 }

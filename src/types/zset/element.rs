@@ -1,13 +1,15 @@
 //! An element of a large sorted set: score and name in one reference-counted allocation.
 //!
 //! Invariants
-//! - the allocation is `[count: u32][score: f64][length][name]`; a length below 255 is one byte, others are 255 and four bytes
-//! - the count is the number of [`Scored`] for the allocation; it is freed with the last
-//! - name and count never change place; the score changes only while the one [`Scored`] there is is borrowed mutably
+//! - The layout is `[count: u32][score: f64][length][name]`. A length below 255 is one byte, and any other is 255
+//!   followed by four bytes.
+//! - `count` is the number of [`Scored`] handles. The last one frees the allocation.
+//! - The name and count never move. The score changes only through a mutable borrow of the only [`Scored`].
 //!
-//! The count is as wide as it is so that no clone is ever a copy: leaves of the tree know elements by their address.
+//! The count is wide enough that a clone never has to copy, because tree leaves identify elements by address.
 //!
-//! A [`Scored`] owns; an [`ElementRef`] borrows from whatever keeps a `Scored` of the same allocation alive.
+//! A [`Scored`] is an owning handle. An [`ElementRef`] borrows from whatever keeps a `Scored` of the same allocation
+//! alive.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -22,22 +24,24 @@ const ADDRESS_BITS: u32 = 48;
 const ADDRESS_MASK: usize = (1 << ADDRESS_BITS) - 1;
 const SCORE_AT: usize = 4;
 const LENGTH_AT: usize = 12;
-/// The one-byte length that says that four bytes of length follow.
+/// The length byte that indicates a following four-byte length.
 const LONG: u8 = u8::MAX;
 const NAME_AT: usize = LENGTH_AT + 1;
 const LONG_NAME_AT: usize = NAME_AT + 4;
-/// Counts stay far from wrapping: as many threads as there can be cannot each add one between the check and the abort.
+/// The count above which cloning aborts. It leaves enough headroom that concurrent clones cannot wrap it before the
+/// abort.
 const MAX_COUNT: u32 = i32::MAX as u32;
 
-/// Owns a count of an element. The high bits of the pointer are the dictionary's tag.
+/// An owning, reference-counted handle to an element. The pointer's high bits hold the dictionary's tag.
 #[derive(Debug)]
 pub struct Scored(NonNull<u8>);
 
 const _: () = assert!(usize::BITS == 64, "pointers have 16 bits that addresses do not use");
 
-// SAFETY: the count is atomic, and all else is only changed through `&mut Scored` while the count is 1, so no other thread can see it.
+// SAFETY: the count is atomic, and everything else changes only through `&mut Scored` while the count is 1, when no
+// other thread can see it.
 unsafe impl Send for Scored {}
-// SAFETY: as above; a shared `Scored` only reads and counts.
+// SAFETY: a shared `Scored` only reads the element and updates the atomic count.
 unsafe impl Sync for Scored {}
 
 /// A borrowed element.
@@ -51,17 +55,17 @@ fn layout(name_len: usize) -> Layout {
     let head = if name_len < usize::from(LONG) { NAME_AT } else { LONG_NAME_AT };
     match Layout::from_size_align(head + name_len, align_of::<AtomicU32>()) {
         Ok(layout) => layout,
-        Err(_) => panic!("a name of {name_len} bytes"),
+        Err(_) => panic!("name too long: {name_len} bytes"),
     }
 }
 
 impl Scored {
     pub fn new(score: f64, name: &[u8]) -> Self {
         let layout = layout(name.len());
-        // SAFETY: the layout has room for a count, a score and a length, so it is not of size 0.
+        // SAFETY: the layout includes a count, a score and a length, so its size is not zero.
         let Some(at) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
-        // SAFETY: all writes are inside of the allocation just made, which `layout` sized for this name; it is aligned for the
-        // count, and the others are written unaligned.
+        // SAFETY: all writes are within the new allocation, which `layout` sized for this name. It is aligned for the
+        // count, and the other fields are written unaligned.
         unsafe {
             at.cast::<AtomicU32>().write(AtomicU32::new(1));
             at.add(SCORE_AT).cast::<f64>().write_unaligned(score);
@@ -69,7 +73,7 @@ impl Scored {
                 at.add(LENGTH_AT).write(name.len() as u8);
                 at.add(NAME_AT)
             } else {
-                let Ok(length) = u32::try_from(name.len()) else { panic!("a name of {} bytes", name.len()) };
+                let Ok(length) = u32::try_from(name.len()) else { panic!("name too long: {} bytes", name.len()) };
                 at.add(LENGTH_AT).write(LONG);
                 at.add(NAME_AT).cast::<u32>().write_unaligned(length);
                 at.add(LONG_NAME_AT)
@@ -82,7 +86,7 @@ impl Scored {
 
     #[inline]
     fn address(&self) -> NonNull<u8> {
-        // SAFETY: the tag is beside the address, and that was not null.
+        // SAFETY: masking off the tag restores the original address, which is not null.
         unsafe { NonNull::new_unchecked(self.0.as_ptr().map_addr(|addr| addr & ADDRESS_MASK)) }
     }
 
@@ -96,30 +100,31 @@ impl Scored {
         self.borrow().score()
     }
 
-    /// Whether nobody else has the element; nobody can get it while it is borrowed mutably.
+    /// Returns whether this is the only handle. With `&mut self`, that stays true until the borrow ends.
     pub fn is_alone(&mut self) -> bool {
-        // Acquire: what other owners read before they gave up their count happened before what we write now.
+        // Acquire: reads by former owners must happen before the writes that follow.
         self.count().load(Ordering::Acquire) == 1
     }
 
-    /// Whether the element stands alone in memory, see [`is_sparse`].
+    /// Returns whether the element is on a sparsely used page. See [`is_sparse`].
     #[inline]
     pub fn is_sparse(&self) -> bool {
         is_sparse(self.count())
     }
 
-    /// An element of its own with the same score, name and tag.
+    /// Returns a new allocation with the same score, name and tag.
     pub fn copy(&self) -> Self {
         let mut copy = Self::new(self.score(), self.borrow().name());
         copy.set_tag(self.tag());
         copy
     }
 
-    /// Changes the score where it is, unless anybody else has the element.
+    /// Changes the score in place if this is the only handle. Returns whether it did.
     pub fn try_set_score(&mut self, score: f64) -> bool {
         let alone = self.is_alone();
         if alone {
-            // SAFETY: this is the only `Scored` of the allocation, it is borrowed mutably, and references borrow from a `Scored`.
+            // SAFETY: this is the only `Scored` of the allocation, it is borrowed mutably, and references borrow from a
+            // `Scored`.
             unsafe { self.address().add(SCORE_AT).cast::<f64>().write_unaligned(score) };
         }
         alone
@@ -127,7 +132,7 @@ impl Scored {
 
     #[inline]
     fn count(&self) -> &AtomicU32 {
-        // SAFETY: the allocation begins with its count, aligned, and lives at least as long as this owner.
+        // SAFETY: the allocation starts with the aligned count, and lives at least as long as this owner.
         unsafe { self.address().cast::<AtomicU32>().as_ref() }
     }
 }
@@ -150,7 +155,7 @@ impl Drop for Scored {
         }
         fence(Ordering::Acquire);
         let layout = layout(self.borrow().name().len());
-        // SAFETY: that was the last owner, and the allocation was made with the layout of its name's length.
+        // SAFETY: this was the last owner, and the allocation was made with the layout for its name's length.
         unsafe { dealloc(self.address().as_ptr(), layout) };
     }
 }
@@ -185,7 +190,8 @@ impl Element for Scored {
 
 impl<'a> ElementRef<'a> {
     /// # Safety
-    /// `at` comes from [`ElementRef::raw`], and a `Scored` of that allocation stays alive for `'a` without being borrowed mutably.
+    /// `at` comes from [`ElementRef::raw`], and a `Scored` of that allocation stays alive for `'a` without being
+    /// borrowed mutably.
     #[inline]
     pub unsafe fn from_raw(at: NonNull<u8>) -> Self {
         Self { at, owner: PhantomData }
@@ -198,13 +204,15 @@ impl<'a> ElementRef<'a> {
 
     #[inline]
     pub fn score(self) -> f64 {
-        // SAFETY: an owner keeps the allocation alive and unchanged for `'a`; the score is at that place of each.
+        // SAFETY: an owner keeps the allocation alive and unchanged for `'a`, and every element has its score at this
+        // offset.
         unsafe { self.at.add(SCORE_AT).cast::<f64>().read_unaligned() }
     }
 
     #[inline]
     pub fn name(self) -> &'a [u8] {
-        // SAFETY: as for the score; length and name were written by `Scored::new` and never change.
+        // SAFETY: an owner keeps the allocation alive for `'a`. `Scored::new` wrote the length and name, which never
+        // change.
         unsafe {
             let length = self.at.add(LENGTH_AT).read();
             if length != LONG {
@@ -215,10 +223,10 @@ impl<'a> ElementRef<'a> {
         }
     }
 
-    /// Another owner of the same element.
+    /// Returns a new owning handle to the element.
     #[inline]
     pub fn to_owner(self) -> Scored {
-        // The borrowed owner must not be dropped here, only cloned.
+        // The temporary handle holds no count of its own, so it must not be dropped.
         Scored::clone(&std::mem::ManuallyDrop::new(Scored(self.at)))
     }
 }

@@ -1,16 +1,16 @@
-//! A leaf of the tree: up to [`MAX_LEN`] elements in order, eight bytes each.
+//! A leaf of the sorted-set tree: up to [`MAX_LEN`] elements in order, eight bytes each.
 //!
-//! A slot is a pointer to an element, and in the 16 high bits that addresses do not use the element's *digest*: how far its [`Key`]
-//! is from the leaf's base, in units of the leaf's own, chosen so that the leaf's elements spread over the 16 bits. A search therefore
-//! looks at elements, each of which is a cache miss, only where digests tie. Leaves of one score leave the score and what all names
-//! begin with out of it.
+//! A slot is a pointer to an element, with the element's *digest* in the 16 unused high bits. The digest is the
+//! distance of the element's [`Key`] from the leaf's base, in a unit chosen to spread the leaf's elements over 16 bits.
+//! A search therefore dereferences elements, each a cache miss, only where digests tie. If all elements have the same
+//! score, digests ignore the score and the names' common prefix.
 //!
 //! Invariants
-//! - live slots are in the order of their elements, and so are their digests
-//! - every key of the leaf fits the frame (base, unit, skipped bytes); `skip` is 0 unless all elements have the same score, whose key
-//!   is then the upper half of the base, and the same first `skip` bytes of name
-//! - a leaf never owns elements: whoever can reach the leaf keeps them (see [`Leaf::insert`])
-//! - leaves come in the sizes of [`CAPACITIES`], chosen to fill the allocator's size classes
+//! - Live slots are in element order, and so are their digests.
+//! - Every key in the leaf fits its frame (base, unit, skipped bytes). `skip` is non-zero only if all elements have the
+//!   same score, whose key is then the upper half of the base, and share the first `skip` bytes of their names.
+//! - A leaf never owns elements. The set that contains the leaf keeps them alive (see [`Leaf::insert`]).
+//! - A leaf has one of the [`CAPACITIES`], which are chosen to fill the allocator's size classes.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -22,13 +22,14 @@ use super::order::{Key, Probe, common_prefix, key, score_key};
 use crate::base::memory::is_sparse;
 use crate::base::prefetch;
 
-/// Leaf and count headers take 40 bytes; these fill 64, 128, 256, 512, 640, 768, 896 and 1024.
+/// With a 40-byte header, these fill allocations of 64, 128, 256, 512, 640, 768, 896 and 1024 bytes.
 const CAPACITIES: [usize; 8] = [3, 11, 27, 59, 75, 91, 107, MAX_LEN];
-/// Elements of the largest leaf. One that is larger spares nothing: searches end in one leaf, and a write moves half of it.
+/// Maximum elements per leaf. Larger leaves would gain nothing: a search ends in one leaf, and a write moves half of
+/// it.
 pub const MAX_LEN: usize = 123;
-/// Bytes of a leaf's allocation before its slots, with the two counts of `Arc`.
+/// Size of a leaf's allocation before the slots, including the `Arc`'s two counts.
 const HEAD_BYTES: usize = 40;
-/// A leaf that has shrunk keeps room for that many more elements.
+/// Number of spare slots that a leaf keeps when it shrinks.
 const SPARE: usize = 8;
 
 const SLOTS_PER_LINE: usize = 64 / size_of::<Slot>();
@@ -41,9 +42,9 @@ const _: () = assert!(usize::BITS == 64, "slots keep digests in the high bits of
 #[derive(Clone, Copy, Debug)]
 pub struct Slot(*mut u8);
 
-// SAFETY: slots point to elements that are themselves `Send + Sync`, and only give shared references to them.
+// SAFETY: slots point to elements that are `Send + Sync`, and give out only shared references to them.
 unsafe impl Send for Slot {}
-// SAFETY: as above.
+// SAFETY: slots point to elements that are `Send + Sync`, and give out only shared references to them.
 unsafe impl Sync for Slot {}
 
 impl Slot {
@@ -52,7 +53,7 @@ impl Slot {
     #[inline]
     fn new(element: ElementRef<'_>, digest: u16) -> Self {
         let at = element.raw().as_ptr();
-        // User addresses of Linux have 47 bits, or 48 on some machines; larger ones only go to who asks for them.
+        // Linux user addresses have 47 bits, or 48 on some machines. Larger ones are returned only on explicit request.
         debug_assert!(at.addr() & !ADDRESS_MASK == 0);
         Self(at.map_addr(|addr| addr | usize::from(digest) << ADDRESS_BITS))
     }
@@ -68,7 +69,7 @@ impl Slot {
     }
 }
 
-/// See the module. `S` is an array where leaves are made and a slice everywhere else.
+/// A leaf of the tree. `S` is an array during construction and a slice everywhere else.
 #[derive(Debug)]
 pub struct Leaf<S: ?Sized = [Slot]> {
     frame: Frame,
@@ -76,18 +77,18 @@ pub struct Leaf<S: ?Sized = [Slot]> {
     slots: S,
 }
 
-/// How keys become digests.
+/// The mapping from keys to a leaf's digests.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     base_score: u64,
     base_name: u64,
-    /// Bytes of each name that the digest leaves out.
+    /// Length of the common name prefix that digests ignore.
     skip: u32,
-    /// Logarithm of the unit.
+    /// Base-2 logarithm of the digest's unit.
     shift: u8,
 }
 
-/// Where a key is in a frame.
+/// The position of a key relative to a frame.
 #[derive(Clone, Copy, Debug)]
 enum FramePosition {
     Before,
@@ -98,7 +99,7 @@ enum FramePosition {
 impl Frame {
     const NEW: Self = Self { base_score: 0, base_name: 0, skip: 0, shift: 0 };
 
-    /// A frame for all between two elements and some more on either side, so that it need not change soon.
+    /// Returns a frame that covers `first..=last` with a margin on both sides, so that it need not change soon.
     fn around(first: ElementRef<'_>, last: ElementRef<'_>) -> Self {
         let one_score = score_key(first.score()) == score_key(last.score());
         let skip = if one_score { common_prefix(first.name(), last.name()) } else { 0 };
@@ -109,19 +110,20 @@ impl Frame {
         let shift = bits.saturating_sub(DIGEST_BITS).min(Key::BITS - DIGEST_BITS);
         let span = Key::MAX >> (Key::BITS - DIGEST_BITS - shift);
         let slack = (span - range) / 2;
-        // For leaves of one score the base stays within the score.
+        // If all scores are equal, the base must keep that score.
         let base = if one_score { low - slack.min(Key::from(low as u64)) } else { low.saturating_sub(slack) };
         Self { base_score: (base >> 64) as u64, base_name: base as u64, skip: skip as u32, shift: shift as u8 }
     }
 
-    /// `first` gives any element of the leaf; it is asked for only if names are needed.
+    /// Locates `probe` in the frame. `first` returns any element of the leaf, and is called only to compare name
+    /// prefixes.
     #[inline]
     fn place<'a>(&self, probe: &Probe<'_>, first: impl FnOnce() -> ElementRef<'a>) -> FramePosition {
         let skip = self.skip as usize;
         if skip > 0 {
             let order = probe.score.cmp(&self.base_score).then_with(|| {
                 let shared = &first().name()[..skip];
-                // A name that ends within the shared bytes is never equal to them.
+                // A name shorter than the common prefix never equals it.
                 probe.name.get(..skip).unwrap_or(probe.name).cmp(shared)
             });
             match order {
@@ -142,7 +144,7 @@ impl Frame {
         }
     }
 
-    /// The digest of an element that the frame was made for.
+    /// Returns the digest of an element that fits the frame.
     #[inline]
     fn digest(&self, element: ElementRef<'_>) -> u16 {
         match self.place_of_key(key(score_key(element.score()), &element.name()[self.skip as usize..])) {
@@ -173,18 +175,18 @@ impl Leaf {
         allocate(0)
     }
 
-    /// A leaf of one element. The contract is that of [`Leaf::insert`].
+    /// Creates a leaf with one element.
     ///
     /// # Safety
-    /// See [`Leaf::insert`].
+    /// The same as for [`Leaf::insert`].
     pub unsafe fn single(element: ElementRef<'_>) -> Arc<Self> {
         let mut leaf = allocate(1);
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe { Self::insert(&mut leaf, 0, element) };
         leaf
     }
 
-    /// The elements of these slots, in the smallest leaf that has room for them and a few more.
+    /// Concatenates the slots into the smallest leaf that has room for a few more.
     fn of(parts: [&[Slot]; 2]) -> Arc<Self> {
         let len = parts[0].len() + parts[1].len();
         let mut leaf = allocate((len + SPARE).min(MAX_LEN));
@@ -201,7 +203,7 @@ impl Leaf {
         usize::from(self.len)
     }
 
-    /// Bytes of its allocation.
+    /// Returns the size of the leaf's allocation.
     pub fn heap_bytes(&self) -> usize {
         HEAD_BYTES + size_of_val(&self.slots)
     }
@@ -216,15 +218,15 @@ impl Leaf {
         self.element(self.live()[at])
     }
 
-    /// `slot` is a live one of this leaf.
+    /// Dereferences `slot`, which must be a live slot of this leaf.
     #[inline]
     fn element(&self, slot: Slot) -> ElementRef<'_> {
-        // SAFETY: the slot was made of an element's pointer, which is not null, and by the contract of `insert` that element lives
-        // unchanged while this leaf can be reached, so for as long as `self` is borrowed.
+        // SAFETY: the slot was made from an element's non-null pointer. By the contract of `insert`, that element stays
+        // alive and unchanged while this leaf is reachable, which includes the borrow of `self`.
         unsafe { ElementRef::from_raw(NonNull::new_unchecked(slot.address())) }
     }
 
-    /// Asks for the cache line of an element that will be read soon.
+    /// Prefetches the element at `at`.
     #[inline]
     pub fn prefetch(&self, at: usize) {
         if let Some(slot) = self.live().get(at) {
@@ -232,13 +234,13 @@ impl Leaf {
         }
     }
 
-    /// Asks for all slots at once: a search would otherwise wait for some four lines of them one after the other.
+    /// Prefetches all slots at once. A binary search would otherwise take about four consecutive cache misses.
     #[inline]
     fn prefetch_digests(&self) {
         self.live().chunks(SLOTS_PER_LINE).for_each(|line| prefetch::line(line.as_ptr()));
     }
 
-    /// How many elements are before the probe.
+    /// Returns the number of elements that sort before `probe`.
     #[inline]
     pub fn position(&self, probe: &Probe<'_>) -> usize {
         let live = self.live();
@@ -254,16 +256,17 @@ impl Leaf {
         from + live[from..from + ties].partition_point(|slot| probe.order_of(self.element(*slot)) == Ordering::Less)
     }
 
-    /// How many elements are before the first whose name is refused; names must be in order.
+    /// Returns the number of leading elements whose names satisfy `before`. The names must be in order.
     pub fn position_by_name(&self, before: impl Fn(&[u8]) -> bool) -> usize {
         self.live().partition_point(|slot| before(self.element(*slot).name()))
     }
 
-    /// Inserts an element before the one at `at`; the leaf must not be full. `leaf` is replaced if it is shared or has no room.
+    /// Inserts an element at index `at`. The leaf must have fewer than [`MAX_LEN`] elements, and is replaced if it is
+    /// shared or at capacity.
     ///
     /// # Safety
-    /// An owner of the element must stay alive, and must not change the element, until the element is removed from this leaf and from
-    /// every leaf that is made from it by cloning the `Arc`, by splitting or by appending; or until these are no longer read.
+    /// An owner must keep the element alive and unchanged until it is removed from this leaf and from every leaf
+    /// derived from it (by cloning the `Arc`, splitting or appending), or until those leaves are never read again.
     pub unsafe fn insert(leaf: &mut Arc<Self>, at: usize, element: ElementRef<'_>) {
         let len = leaf.len();
         debug_assert!(len < MAX_LEN && at <= len);
@@ -288,16 +291,16 @@ impl Leaf {
         }
     }
 
-    /// Shows an element at another address than before.
+    /// Points the slot at `at` to a relocated copy of its element.
     ///
     /// # Safety
-    /// That of [`Leaf::insert`]; score and name are those of the element at `at`.
+    /// The same as for [`Leaf::insert`]. In addition, `element` has the score and name of the element at `at`.
     pub unsafe fn readdress(leaf: &mut Arc<Self>, at: usize, element: ElementRef<'_>) {
         let slot = &mut own(leaf).slots[at];
         *slot = Slot::new(element, slot.digest());
     }
 
-    /// Moves the leaf if it stands alone in memory; how many bytes.
+    /// Reallocates the leaf if it is on a sparse page. Returns the bytes moved.
     pub fn relocate(leaf: &mut Arc<Self>) -> usize {
         if !is_sparse(&leaf.frame) {
             return 0;
@@ -306,7 +309,7 @@ impl Leaf {
         leaf.heap_bytes()
     }
 
-    /// Removes elements. `leaf` is replaced if it is shared or far too large for what is left.
+    /// Removes a range of elements. `leaf` is replaced if it is shared or much larger than needed.
     pub fn remove(leaf: &mut Arc<Self>, range: Range<usize>) {
         let left = leaf.len() - range.len();
         let new = own(leaf);
@@ -317,18 +320,19 @@ impl Leaf {
         }
     }
 
-    /// The elements before `at`, and the others.
+    /// Returns two new leaves, with the elements before `at` and the rest.
     pub fn split(&self, at: usize) -> (Arc<Self>, Arc<Self>) {
         let (left, right) = self.live().split_at(at);
         (Self::of([left, &[]]), Self::of([right, &[]]))
     }
 
-    /// The elements of this one and then those of another that is behind it; no more than [`MAX_LEN`] in all.
+    /// Returns a new leaf with this leaf's elements followed by those of `right`. The total must be at most
+    /// [`MAX_LEN`].
     pub fn append(&self, right: &Self) -> Arc<Self> {
         Self::of([self.live(), right.live()])
     }
 
-    /// The same in a leaf with room for `capacity`.
+    /// Returns a copy with room for `capacity` elements.
     fn copy(&self, capacity: usize) -> Arc<Self> {
         let mut copy = allocate(capacity);
         let new = own(&mut copy);
@@ -338,7 +342,7 @@ impl Leaf {
         copy
     }
 
-    /// Makes a frame for the elements that are here now.
+    /// Recomputes the frame and the digests for the current elements.
     fn reframe(&mut self) {
         let len = usize::from(self.len);
         if len == 0 {
@@ -352,7 +356,7 @@ impl Leaf {
     }
 }
 
-/// The leaf for writing: a copy if anybody else has it.
+/// Returns the leaf for writing, copying it first if it is shared.
 fn own(leaf: &mut Arc<Leaf>) -> &mut Leaf {
     if Arc::get_mut(leaf).is_none() {
         *leaf = leaf.copy(leaf.slots.len());

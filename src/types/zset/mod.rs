@@ -1,24 +1,27 @@
-//! Sorted sets: [`compact`] runs of bytes while they are small, [`Zset`] beyond that.
+//! The sorted set type: a [`compact`] byte string while it is small, and a [`Zset`] otherwise.
 //!
-//! A `Zset` is a dictionary of names and a tree in order. Each element is one counted allocation, score and name ([`Scored`]).
+//! A `Zset` is a dictionary indexed by name plus a tree in score order. Each element is one reference-counted
+//! allocation with its score and name ([`Scored`]).
 //!
-//! Who owns what
-//! - the dictionary of a set owns a count of each element of the set, and is what keeps it alive; inner nodes of the tree own counts
-//!   of their separators
-//! - leaves of the tree own nothing: they hold plain addresses, so that a leaf is copied and freed without touching its elements
-//! - so: **every element in a leaf that a set's tree can reach is in that set's dictionary.** An element is in the dictionary before it
-//!   is in the tree, and in the tree no longer when it leaves the dictionary
+//! Ownership
+//! - A set's dictionary holds a reference to each element and keeps it alive. Inner tree nodes hold references to their
+//!   separators.
+//! - Tree leaves hold plain addresses, so a leaf can be copied and freed without touching its elements.
+//! - Therefore **every element in a leaf reachable from a set's tree is in that set's dictionary.** An element enters
+//!   the dictionary before the tree, and leaves the tree before the dictionary.
 //!
-//! Clones share nodes of the tree and segments of the dictionary. A shared leaf holds what each of the sharing sets has, and each of
-//! their dictionaries has a count of it: through a shared segment, or a segment of its own, whose making counted the elements again
-//! instead of copying them. So an element that one set lets go stays as long as the leaf of another shows it. For the same reason a
-//! score is written in place only when the dictionary has made its segment its own and the count is still 1: then no other set and
-//! no separator knows the element. Otherwise a new element takes its place.
+//! Clones share tree nodes and dictionary segments. Every set that shares a leaf has all of that leaf's elements in its
+//! own dictionary, either through a shared segment or through a copied one, which takes new references to the same
+//! elements. An element that one set removes therefore stays alive while another set's leaf points to it. For the same
+//! reason, a score is updated in place only if the segment is unshared and the reference count is 1, so that no other
+//! set or separator can see the element. Otherwise a new element replaces it.
 //!
-//! Guarantees: a mutation touches one path of the tree and one segment; reads allocate nothing; ranks and counts take O(log n).
-//! NaN never comes in.
+//! Guarantees
+//! - A mutation touches one tree path and one segment.
+//! - Reads do not allocate, and ranks and counts take O(log n).
+//! - Scores are never NaN.
 //!
-//! Knows nothing of keys, commands or replies.
+//! Knows nothing about keys, commands or replies.
 
 pub mod compact;
 mod element;
@@ -42,14 +45,14 @@ pub use order::{LexBound, Probe, ScoreBound};
 pub use view::{Direction, ZsetRef};
 pub use walk::{Ascending, Descending};
 
-/// A sorted set of any size. See the module.
+/// A sorted set in the full encoding.
 #[derive(Clone, Debug)]
 pub struct Zset {
     names: Dict<Scored>,
     tree: Tree,
 }
 
-/// What became of a name's score.
+/// The effect of an update on a member's score.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Change {
     Added(f64),
@@ -57,7 +60,7 @@ pub enum Change {
         from: f64,
         to: f64,
     },
-    /// The score it has, if it is there.
+    /// Nothing changed. Holds the current score if the member exists.
     None(Option<f64>),
 }
 
@@ -72,7 +75,7 @@ impl Zset {
         Self { names: Dict::new(), tree: Tree::new() }
     }
 
-    /// The full form of a [`compact`] value.
+    /// Builds a full sorted set from a [`compact`] one.
     pub fn from_compact(run: &[u8]) -> Self {
         let mut set = Self::new();
         let mut room = [0; crate::types::packed::MAX_INTEGER_TEXT];
@@ -82,7 +85,7 @@ impl Zset {
         set
     }
 
-    /// Appends the [`compact`] form.
+    /// Appends the set to `out` in the [`compact`] encoding.
     pub fn write_compact(&self, out: &mut Vec<u8>) {
         self.ascending(0..self.len()).for_each(|element| compact::push(out, element.score(), element.name()));
     }
@@ -97,19 +100,20 @@ impl Zset {
         self.len() == 0
     }
 
-    /// Bytes of everything; what clones share counts in each.
+    /// Returns the total heap size. Shared memory counts in each clone.
     pub fn heap_bytes(&self) -> usize {
         self.names.heap_bytes() + self.tree.heap_bytes()
     }
 
-    /// Moves what stands alone in memory, a part a call: see [`Dict::relocate`].
+    /// Defragments one segment of elements per call. See [`Dict::relocate`].
     pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
         let tree = &mut self.tree;
-        // SAFETY: `Dict::relocate` gives elements only of segments that no clone has, and the dictionary is this set's.
+        // SAFETY: `Dict::relocate` passes only elements of unshared segments, and the dictionary belongs to this set.
         self.names.relocate(position, moves, |element| unsafe { tree.relocate(element) })
     }
 
-    /// Frees about `budget` elements or their places in the tree, and tells whether more is left. The set is given up with the first call.
+    /// Frees about `budget` elements or their tree slots, and returns whether more remain. The set is unusable after
+    /// the first call.
     pub fn drop_some(&mut self, mut budget: usize) -> bool {
         self.tree.drop_some(&mut budget) || self.names.drop_some(budget)
     }
@@ -119,23 +123,24 @@ impl Zset {
         self.names.get(hash(name), name).map(Scored::score)
     }
 
-    /// Rank from the lowest, and the score.
+    /// Returns the ascending rank and the score of `name`.
     pub fn rank(&self, name: &[u8]) -> Option<(usize, f64)> {
         let score = self.score(name)?;
         Some((self.tree.position(&Probe::of(score, name)), score))
     }
 
-    /// The element of a rank.
+    /// Returns the element at `rank`.
     pub fn get(&self, rank: usize) -> Option<ElementRef<'_>> {
         self.tree.get(rank)
     }
 
-    /// Sets a score; the way to load many, quickest in order.
+    /// Sets the score of `name`. Bulk loading is fastest in sort order.
     pub fn insert(&mut self, score: f64, name: &[u8]) -> Change {
         self.update(name, |_| Some(score))
     }
 
-    /// Sets the score that `decide` makes of the present one; nothing changes for `None` or an equal score.
+    /// Sets the score of `name` to what `decide` returns for the current score. `None` or an equal score changes
+    /// nothing.
     pub fn update(&mut self, name: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Change {
         let hash = hash(name);
         let present = self.names.get(hash, name);
@@ -155,15 +160,16 @@ impl Zset {
         }
     }
 
-    /// An element whose name is not there.
+    /// Adds an element whose name is absent.
     fn add(&mut self, hash: u64, element: Scored) {
         let owner = element.clone();
         self.names.insert(hash, element);
-        // SAFETY: the dictionary owns the element, and so do the dictionaries of clones to come; see the module.
+        // SAFETY: the dictionary owns the element, and so will the dictionaries of future clones. See the module
+        // documentation.
         unsafe { self.tree.insert(owner.borrow()) };
     }
 
-    /// Changes the score of a name that is in the dictionary but not in the tree, and puts it there.
+    /// Sets the score of a name that is in the dictionary but not in the tree, and inserts it into the tree.
     fn move_to(&mut self, hash: u64, name: &[u8], score: f64) {
         let moved = self.names.update(hash, name, |element| {
             if !element.try_set_score(score) {
@@ -173,12 +179,12 @@ impl Zset {
             }
             element.clone()
         });
-        let Some(owner) = moved else { unreachable!("a name that was just found") };
-        // SAFETY: as in `add`.
+        let Some(owner) = moved else { unreachable!("the name was just found in the dictionary") };
+        // SAFETY: the dictionary owns the element, and so will the dictionaries of future clones.
         unsafe { self.tree.insert(owner.borrow()) };
     }
 
-    /// The score it had.
+    /// Removes `name` and returns its score.
     pub fn remove(&mut self, name: &[u8]) -> Option<f64> {
         let hash = hash(name);
         let element = self.names.get(hash, name)?;
@@ -188,7 +194,7 @@ impl Zset {
         Some(score)
     }
 
-    /// Takes the element of a rank out: 0 for ZPOPMIN, the last for ZPOPMAX.
+    /// Removes and returns the element at `rank`: 0 for ZPOPMIN, the last rank for ZPOPMAX.
     pub fn take(&mut self, rank: usize) -> Option<Scored> {
         let mut taken = None;
         if rank < self.len() {
@@ -197,7 +203,8 @@ impl Zset {
         taken
     }
 
-    /// Removes elements by rank and tells `each` of them, lowest first. Takes time for each: see [`Zset::remove_some`] for many.
+    /// Removes elements by rank, calling `each` for them in ascending order, and returns how many. Takes linear time,
+    /// so use [`Zset::remove_some`] for large ranges.
     pub fn remove_range(&mut self, range: Range<usize>, mut each: impl FnMut(&[u8], f64)) -> usize {
         let mut left = range.start..range.end.min(self.len());
         let mut removed = 0;
@@ -209,8 +216,8 @@ impl Zset {
         removed
     }
 
-    /// Removes elements from the beginning of a range of ranks, one leaf's at most, and returns how many; 0 if there is none.
-    /// What is left of the range then begins at the same rank.
+    /// Removes at most one leaf's elements from the start of a rank range, and returns how many (0 if the range is
+    /// empty). The rest of the range then starts at the same rank.
     pub fn remove_some(&mut self, range: Range<usize>, mut each: impl FnMut(&[u8], f64)) -> usize {
         let range = range.start..range.end.min(self.len());
         if range.is_empty() {
@@ -229,29 +236,29 @@ impl Zset {
         removed
     }
 
-    /// The elements of these ranks, as far as there are any, lowest first.
+    /// Iterates over the elements in `ranks` in ascending order. Ranks beyond the end are ignored.
     pub fn ascending(&self, ranks: Range<usize>) -> Ascending<'_> {
         Ascending::over(&self.tree, ranks)
     }
 
-    /// The elements from a score on, lowest first.
+    /// Iterates in ascending order, starting at the score bound `min`.
     pub fn ascending_from(&self, min: ScoreBound) -> Ascending<'_> {
         Ascending::from(&self.tree, &min.start())
     }
 
-    /// The elements of these ranks, as far as there are any, highest first.
+    /// Iterates over the elements in `ranks` in descending order. Ranks beyond the end are ignored.
     pub fn descending(&self, ranks: Range<usize>) -> Descending<'_> {
         Descending::over(&self.tree, ranks)
     }
 
-    /// The ranks of the elements between two scores.
+    /// Returns the ranks of the elements between two scores.
     pub fn score_range(&self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
         let start = self.tree.position(&min.start());
         start..self.tree.position(&max.end()).max(start)
     }
 
-    /// The ranks of the elements between two names. All scores should be the same; where they are not, the answer is somewhere between, but as in
-    /// Redis it is nothing where the last name is before the range, or the first behind it.
+    /// Returns the ranks of the elements between two names. All scores should be equal. If they are not, the result is
+    /// unspecified, except that, as in Redis, it is empty if the last name is below the range or the first is above it.
     pub fn lex_range(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
         let last = self.len().checked_sub(1).and_then(|last| self.get(last));
         let (Some(first), Some(last)) = (self.get(0), last) else { return 0..0 };
@@ -264,7 +271,8 @@ impl Zset {
         start..self.first_refused(|name| max.admits_from_above(name), max, score).max(start)
     }
 
-    /// How many elements at the beginning have a name that `before` accepts, which turns at the bound. `score`: that of all elements.
+    /// Returns the number of leading elements whose names satisfy `before`, a predicate that changes at `bound`.
+    /// `score` is the score of all elements, if they share one.
     fn first_refused(&self, before: impl Fn(&[u8]) -> bool, bound: LexBound<'_>, score: Option<f64>) -> usize {
         let name = match bound {
             LexBound::Included(name) | LexBound::Excluded(name) => name,
@@ -272,23 +280,23 @@ impl Zset {
             LexBound::Highest => return self.len(),
         };
         let Some(score) = score else { return self.tree.position_by_name(before) };
-        // Of one score: keys find the place without looking at many names.
+        // With a single score, a search by key avoids reading most names.
         let place = self.tree.position(&Probe::of(score, name));
-        let behind = self.get(place).is_some_and(|element| element.name() == name && before(name));
-        place + usize::from(behind)
+        let skips_match = self.get(place).is_some_and(|element| element.name() == name && before(name));
+        place + usize::from(skips_match)
     }
 
-    /// An element by chance, each with nearly the same; `random` gives 64 random bits at a time.
+    /// Returns a nearly uniform random element. `random` returns 64 random bits per call.
     pub fn random(&self, random: impl FnMut() -> u64) -> Option<&Scored> {
         self.names.random(random)
     }
 
-    /// A piece of the walk that ZSCAN makes; see [`Dict::scan`].
+    /// Runs one step of ZSCAN. See [`Dict::scan`].
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], f64)) -> u64 {
         self.names.scan(cursor, count, |element| visit(element.name(), element.score()))
     }
 
-    /// Asks for what a look-up of that name reads first.
+    /// Prefetches the memory that a lookup of `name` reads first.
     pub fn prefetch(&self, name: &[u8]) {
         self.names.prefetch(hash(name));
     }

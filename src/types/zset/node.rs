@@ -1,6 +1,6 @@
-//! Nodes of the tree: a leaf, or an inner node with its children's separators and counts.
+//! Nodes of the sorted-set tree: a leaf, or an inner node with its children's separators and element counts.
 //!
-//! The invariants are those of [`super::tree`]; here they are kept within a node.
+//! This module maintains the invariants of [`super::tree`] within one node.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use super::element::Scored;
 use super::leaf::{Leaf, MAX_LEN};
 use super::order::{self, Key, Probe, common_prefix};
 
-/// An inner node of so many children splits. A node's keys are 1 KB, and a search looks at some seven of them.
+/// An inner node splits when it reaches this many children. Its keys take 1 KB, and a search reads about seven of them.
 pub const MAX_CHILDREN: usize = 64;
-/// Less than half a full leaf and one more, or what a split leaves could be small.
+/// Two leaves merge if they total at most this. It is below half a leaf, so that the result of a split never qualifies.
 const MERGE_LEAVES: usize = MAX_LEN / 2 - 1;
 const MERGE_INNERS: usize = MAX_CHILDREN / 2;
-/// Bytes of name that the keys of a node leave out at most. Each node has them once.
+/// Maximum length of the common name prefix that a node stores once and omits from its keys.
 const MAX_SHARED: usize = 64;
-/// Bytes of an inner node's allocation without its children, and of each child.
+/// Heap size of an inner node, excluding its children. `CHILD_BYTES` is the size per child.
 const INNER_BYTES: usize = 112 + MAX_SHARED / 2;
 const CHILD_BYTES: usize = size_of::<Key>() + size_of::<usize>() + size_of::<Child>();
 
@@ -25,10 +25,10 @@ pub enum Node {
     Inner(Arc<Inner>),
 }
 
-/// Parallel lists: a search reads keys only, a rank counts only.
+/// An inner node, stored as parallel arrays so that a search reads only keys and a rank query only counts.
 #[derive(Debug, Default)]
 pub struct Inner {
-    /// What the names of all separators begin with, or the first bytes of that; keys leave it out.
+    /// A common prefix of all separators' names, which the keys omit.
     shared: Vec<u8>,
     keys: Vec<Key>,
     pub counts: Vec<usize>,
@@ -42,7 +42,7 @@ pub struct Child {
 }
 
 impl Clone for Inner {
-    /// Keeps the room there is: the copy is about to be written to, and counts as many bytes.
+    /// Preserves capacities, because the clone is about to be modified and must have the same accounted size.
     fn clone(&self) -> Self {
         fn copy<T: Clone>(list: &Vec<T>) -> Vec<T> {
             let mut copy = Vec::with_capacity(list.capacity());
@@ -69,7 +69,7 @@ impl Inner {
         &self.children[child].node
     }
 
-    /// The child that the probe's place is in.
+    /// Returns the index of the child that contains the position of `probe`.
     #[inline]
     pub fn child_of(&self, probe: &Probe<'_>) -> usize {
         let key = self.key(probe);
@@ -79,7 +79,8 @@ impl Inner {
         from - 1 + tied.partition_point(|child| probe.order_of(child.separator.borrow()).is_le())
     }
 
-    /// A probe's key among the keys of this node. Names that do not begin as all do are before or behind all of their score.
+    /// Returns the probe's key relative to this node's prefix. A name without the prefix sorts before or after all keys
+    /// of its score.
     #[inline]
     fn key(&self, probe: &Probe<'_>) -> Key {
         if let Some(rest) = probe.name.strip_prefix(&self.shared[..]) {
@@ -89,7 +90,8 @@ impl Inner {
         order::key(probe.score, b"") | rest
     }
 
-    /// The child that has the element of that index, and the index there. The end belongs to the last child.
+    /// Returns the child that contains element `index`, and the index within it. The end position belongs to the last
+    /// child.
     #[inline]
     pub fn child_at(&self, mut index: usize) -> (usize, usize) {
         let last = self.len() - 1;
@@ -122,7 +124,7 @@ impl Inner {
         }
     }
 
-    /// Finds out what the separators share and makes all keys anew.
+    /// Recomputes the separators' common prefix and all keys.
     fn share(&mut self) {
         let mut names = self.children.iter().map(|child| child.separator.borrow().name());
         let first = names.next().unwrap_or_default();
@@ -141,7 +143,7 @@ impl Inner {
     }
 
     pub fn split_off(&mut self, at: usize) -> Self {
-        // As much room as a node that splits has, so that it is not moved while it fills.
+        // Allocate the full capacity, so that the node is not reallocated as it fills.
         fn off<T>(list: &mut Vec<T>, at: usize) -> Vec<T> {
             let mut right = Vec::with_capacity(MAX_CHILDREN);
             right.extend(list.drain(at..));
@@ -158,9 +160,9 @@ impl Inner {
         right
     }
 
-    /// Appends the children of another node, the first of which gets that separator.
+    /// Appends the children of `right`, giving the first of them `separator`.
     fn append(&mut self, mut right: Self, separator: Scored) {
-        // A first child's separator says nothing; in the middle of a node it must.
+        // A first child's separator is arbitrary, but it must be correct in the middle of a node.
         right.children[0].separator = separator;
         self.keys.append(&mut right.keys);
         self.counts.append(&mut right.counts);
@@ -168,12 +170,12 @@ impl Inner {
         self.share();
     }
 
-    /// Merges the child with a neighbour if both are small, and takes it out if it is empty. `shrunk` says that an inner child has
-    /// fewer children than before.
+    /// Merges a child with a neighbour if both are small, or removes it if it is empty. `shrunk` is whether an inner
+    /// child has lost children.
     pub fn rebalance(&mut self, child: usize, shrunk: bool, bytes: &mut Bytes) {
         if self.counts[child] == 0 {
             bytes.replace(self.remove(child).node.heap_bytes(), 0);
-            // What took the place of two neighbours of the removed one are new neighbours.
+            // The removed child's two neighbours are adjacent and may be small enough to merge.
             if child > 0 && child < self.len() {
                 self.merge_if_small(child - 1, bytes);
             }
@@ -182,7 +184,7 @@ impl Inner {
         if matches!(self.node(child), Node::Inner(_)) && !shrunk {
             return;
         }
-        // Both neighbours may go into one: a range of elements leaves a child much smaller than it was.
+        // Try both neighbours, because a range removal can shrink a child a lot.
         let merged = child > 0 && self.merge_if_small(child - 1, bytes);
         let child = child - usize::from(merged);
         if child + 1 < self.len() {
@@ -190,12 +192,14 @@ impl Inner {
         }
     }
 
-    /// Merges a child with the next one if they are small.
+    /// Merges a child with the next one if they are small. Returns whether it did.
     fn merge_if_small(&mut self, left: usize, bytes: &mut Bytes) -> bool {
         let small = match (self.node(left), self.node(left + 1)) {
             (Node::Leaf(left), Node::Leaf(right)) => left.len() + right.len() <= MERGE_LEAVES,
             (Node::Inner(left), Node::Inner(right)) => left.len() + right.len() <= MERGE_INNERS,
-            (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => unreachable!("siblings of one height"),
+            (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => {
+                unreachable!("siblings have the same height")
+            }
         };
         if !small {
             return false;
@@ -209,7 +213,9 @@ impl Inner {
             (Node::Inner(left), Node::Inner(node)) => {
                 Arc::make_mut(left).append(Arc::unwrap_or_clone(node), right.separator);
             }
-            (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => unreachable!("siblings of one height"),
+            (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => {
+                unreachable!("siblings have the same height")
+            }
         }
         bytes.replace(before, into.heap_bytes());
         true
@@ -220,7 +226,7 @@ impl Inner {
     }
 }
 
-/// A count of bytes that follows nodes as they are replaced.
+/// A running total of node memory, updated as nodes are replaced.
 pub struct Bytes<'a>(pub &'a mut usize);
 
 impl Bytes<'_> {
@@ -237,7 +243,7 @@ impl Node {
         }
     }
 
-    /// Bytes of the node itself.
+    /// Returns the size of the node itself, excluding its descendants.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.heap_bytes(),

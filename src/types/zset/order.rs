@@ -1,19 +1,19 @@
-//! The order of a sorted set: by score, ties by the bytes of the name; and the ends of ranges of it.
+//! The sort order of a sorted set (by score, then by name bytes), and range bounds.
 //!
 //! Invariants
-//! - `-0.0` and `0.0` are the same place, as in Redis; NaN is none and never comes in
-//! - a [`Key`] says the order of two elements wherever their keys differ; equal keys leave it open
+//! - As in Redis, `-0.0` and `0.0` are equal. Scores are never NaN.
+//! - If the [`Key`]s of two elements differ, they determine the order. Equal keys require a full comparison.
 //!
-//! Knows nothing of how elements are kept.
+//! Knows nothing about how elements are stored.
 
 use std::cmp::Ordering;
 
 use super::element::ElementRef;
 
-/// A score and the first bytes of a name as one number.
+/// A score and the first eight bytes of a name, combined into one comparable integer.
 pub type Key = u128;
 
-/// The score as a number of the same order.
+/// Maps a score to an integer with the same ordering.
 #[inline]
 pub fn score_key(score: f64) -> u64 {
     debug_assert!(!score.is_nan());
@@ -21,7 +21,7 @@ pub fn score_key(score: f64) -> u64 {
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
 }
 
-/// The first eight bytes as a number, as if zeros followed a shorter name.
+/// Returns the first eight bytes of a name as a big-endian integer, padded with zeros.
 #[inline]
 pub fn prefix(name: &[u8]) -> u64 {
     match name.first_chunk::<8>() {
@@ -35,12 +35,12 @@ pub fn key(score: u64, name: &[u8]) -> Key {
     Key::from(score) << 64 | Key::from(prefix(name))
 }
 
-/// How many bytes two names begin with alike.
+/// Returns the length of the common prefix of two names.
 pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// A place in the order: right before the element of this score key and name, if it is there.
+/// A position in the sort order: immediately before where an element with this score key and name would be.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe<'a> {
     pub score: u64,
@@ -53,26 +53,26 @@ impl<'a> Probe<'a> {
         Self { score: score_key(score), name }
     }
 
-    /// Before all elements of that score.
+    /// Returns the position before all elements with this score.
     #[inline]
     pub fn before(score: f64) -> Self {
         Self { score: score_key(score), name: b"" }
     }
 
-    /// Behind all elements of that score.
+    /// Returns the position after all elements with this score.
     #[inline]
     pub fn behind(score: f64) -> Self {
         Self { score: score_key(score) + 1, name: b"" }
     }
 
-    /// The place of an element, compared to this one.
+    /// Returns how `element` compares to this position.
     #[inline]
     pub fn order_of(&self, element: ElementRef<'_>) -> Ordering {
         score_key(element.score()).cmp(&self.score).then_with(|| element.name().cmp(self.name))
     }
 }
 
-/// An end of a range of scores, as ZRANGEBYSCORE has them. The infinities are ordinary scores.
+/// A bound of a score range, as in ZRANGEBYSCORE. The infinities are ordinary scores.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ScoreBound {
     Included(f64),
@@ -80,7 +80,7 @@ pub enum ScoreBound {
 }
 
 impl ScoreBound {
-    /// Where a range begins that this is the lower end of.
+    /// Returns the start position of a range with this lower bound.
     pub fn start(self) -> Probe<'static> {
         match self {
             Self::Included(score) => Probe::before(score),
@@ -88,7 +88,7 @@ impl ScoreBound {
         }
     }
 
-    /// Where a range stops that this is the upper end of.
+    /// Returns the end position of a range with this upper bound.
     pub fn end(self) -> Probe<'static> {
         match self {
             Self::Included(score) => Probe::behind(score),
@@ -111,7 +111,7 @@ impl ScoreBound {
     }
 }
 
-/// An end of a range of names, as ZRANGEBYLEX has them: `-`, `+`, `[name`, `(name`.
+/// A bound of a name range, as in ZRANGEBYLEX: `-`, `+`, `[name` or `(name`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LexBound<'a> {
     Lowest,

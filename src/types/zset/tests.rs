@@ -1,4 +1,4 @@
-//! Sets of both forms against a model: a sorted list of scores and names.
+//! Model tests of both sorted-set encodings against a sorted vector of scores and names.
 
 use std::collections::HashMap;
 
@@ -47,7 +47,7 @@ fn elements<'a>(walk: impl Iterator<Item = ElementRef<'a>>) -> Model {
     walk.map(|element| (element.score(), element.name().to_vec())).collect()
 }
 
-/// To tell `-0.0` from `0.0`.
+/// Converts scores to their bits, to distinguish `-0.0` from `0.0`.
 fn bits(model: &[(f64, Vec<u8>)]) -> Vec<(u64, Vec<u8>)> {
     model.iter().map(|(score, name)| (score.to_bits(), name.clone())).collect()
 }
@@ -109,11 +109,11 @@ enum Op {
     RemoveRange(prop::sample::Index, usize),
     Scores(ScoreBound, ScoreBound),
     Names(Vec<u8>, Vec<u8>, bool, bool),
-    /// Many at once: first number, step, count; and whether the score counts on.
+    /// Inserts many elements: the first number, the step, the count, and whether the score varies too.
     Fill(u32, i32, u32, bool),
     Swap,
     Clone,
-    /// To other places in memory.
+    /// Runs a defragmentation pass.
     Relocate,
 }
 
@@ -207,7 +207,7 @@ fn run(op: &Op, set: &mut Zset, model: &mut Model) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
-    /// Two sets of which one is now and then replaced by a clone of the other, so that they share nodes.
+    /// Uses two sets and occasionally replaces one with a clone of the other, so that they share nodes.
     #[test]
     fn full_sets_and_their_clones(ops in proptest::collection::vec(op(), 1..120)) {
         let mut sets = [(Zset::new(), Model::new()), (Zset::new(), Model::new())];
@@ -231,7 +231,7 @@ proptest! {
 
     #[test]
     fn compact_sets(
-        // Without minus zero, which is zero there.
+        // Avoid negative zero, which the compact encoding stores as zero.
         ops in proptest::collection::vec((score().prop_map(|score| score + 0.0), name(), any::<bool>()), 1..150),
         bounds in (score_bound(), score_bound()),
         lex in (name(), name()),
@@ -297,7 +297,7 @@ proptest! {
     }
 }
 
-/// Deep enough for inner nodes below the root, with clones kept on the way.
+/// Builds a tree with inner nodes below the root, keeping clones along the way.
 #[test]
 fn large_sets() {
     let mut state = 7u64;
@@ -387,7 +387,8 @@ fn a_clone_is_read_on_another_thread_while_the_set_changes() {
     set.tree.check();
 }
 
-/// Where names do not ascend: both forms find nothing if the first or the last is beyond the range, as Redis does.
+/// If names are not in order, both encodings match Redis and find nothing when the first or last name is beyond the
+/// range.
 #[test]
 fn names_of_several_scores() {
     let elements: [(f64, &[u8]); 3] = [(1.0, b"m"), (2.0, b"a"), (3.0, b"p")];

@@ -1,18 +1,20 @@
-//! The order-statistic B+ tree of a sorted set: subtree counts make ranks as cheap as look-ups.
+//! The order-statistic B+ tree of a sorted set. Subtree counts make rank queries as cheap as lookups.
 //!
 //! Invariants
-//! - all leaves are at the same depth; an inner node has 1 to [`MAX_CHILDREN`] - 1 children, the root at least 2; only a root is an
-//!   empty leaf
-//! - the separator of a child is not behind any element of that child and behind all elements of the child before; the first
-//!   child's says nothing. It is an element that the node owns a count of, and may long be gone from the set
-//! - two neighbouring leaves of one parent have more than `MERGE_LEAVES` elements in all, two neighbouring inner nodes more than
-//!   `MERGE_INNERS` children; this bounds the height
-//! - nodes are shared between clones; a mutation copies the shared nodes on its one path, and nothing else
+//! - All leaves are at the same depth. An inner node has 1 to [`MAX_CHILDREN`] - 1 children, and an inner root at
+//!   least 2. Only the root can be an empty leaf.
+//! - A child's separator is at most every element of that child, and greater than every element of the previous child.
+//!   The first child's separator is arbitrary. A separator is an element that the node holds a reference to, and may
+//!   have been removed from the set.
+//! - Two adjacent sibling leaves total more than `MAX_MERGED_LEAF_LEN` elements, and two adjacent inner nodes more than
+//!   `MAX_MERGED_CHILDREN` children. This bounds the height.
+//! - Nodes are shared between clones. A mutation copies only the shared nodes on its path.
 //!
-//! What fills at either end of the whole order leaves full leaves behind: there a full node is not halved.
+//! Insertions at either end of the order do not halve a full node, so sequential filling produces full leaves.
 //!
-//! Separate from the other ordered containers: it is searched both by key and by rank, and its leaves hold 8-byte pointers that own nothing, where a generic
-//! leaf would store each key or update a reference count for every element it copies.
+//! Separate from the other ordered containers because it is searched both by key and by rank, and its leaves hold
+//! non-owning 8-byte pointers. A generic leaf would store each key, or update a reference count for every element it
+//! copies.
 
 use std::mem;
 use std::ops::Range;
@@ -24,10 +26,10 @@ use super::node::{Bytes, Child, Inner, MAX_CHILDREN, Node};
 use super::order::Probe;
 use crate::types::dict::Element;
 
-/// With 16 children or more a node at least, far more elements than memory holds.
+/// Maximum tree height. With at least 16 children per node, it allows far more elements than fit in memory.
 pub const MAX_HEIGHT: usize = 16;
 
-/// The tree; it knows elements but does not keep them, see [`Tree::insert`].
+/// The tree. Its leaves point to elements without owning them. See [`Tree::insert`].
 #[derive(Clone, Debug)]
 pub struct Tree {
     root: Node,
@@ -35,20 +37,20 @@ pub struct Tree {
     bytes: usize,
 }
 
-/// Which ends of the whole order a node is at.
+/// Whether a node is the first or the last on its level.
 #[derive(Clone, Copy)]
 struct Edges {
     first: bool,
     last: bool,
 }
 
-/// The right part of a node that was split, and its first element.
+/// The right half of a split node, with its first element as the separator.
 struct Split {
     separator: Scored,
     node: Node,
 }
 
-/// How a removal finds its way.
+/// How a removal locates its target: by sort position or by index.
 enum Seek<'a> {
     Probe(Probe<'a>),
     Index(usize),
@@ -78,7 +80,7 @@ impl Seek<'_> {
 
 impl Node {
     /// # Safety
-    /// That of [`Leaf::insert`], for all leaves of the tree.
+    /// The contract of [`Leaf::insert`] holds for all leaves of the tree.
     unsafe fn insert(
         &mut self,
         probe: &Probe<'_>,
@@ -87,13 +89,13 @@ impl Node {
         bytes: &mut Bytes,
     ) -> Option<Split> {
         let inner = match self {
-            // SAFETY: the caller's.
+            // SAFETY: guaranteed by the caller.
             Self::Leaf(leaf) => return unsafe { insert_in_leaf(leaf, probe, element, edges, bytes) },
             Self::Inner(inner) => Arc::make_mut(inner),
         };
         let child = inner.child_of(probe);
         let at = Edges { first: edges.first && child == 0, last: edges.last && child + 1 == inner.len() };
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         let split = unsafe { inner.children[child].node.insert(probe, element, at, bytes) };
         let Some(split) = split else {
             inner.counts[child] += 1;
@@ -118,7 +120,8 @@ impl Node {
         split
     }
 
-    /// Removes up to `max` elements from where `seek` leads to, all of one leaf, and tells `each` of them beforehand. Returns how many.
+    /// Removes up to `max` elements from one leaf, starting at `seek`, and calls `each` for them first. Returns how
+    /// many.
     fn remove(
         &mut self,
         mut seek: Seek<'_>,
@@ -143,14 +146,15 @@ impl Node {
         removed
     }
 
-    /// Takes nodes apart from the end until `budget` elements are gone with them. Nodes that others have too are simply left to them.
+    /// Frees nodes from the end until `budget` elements are covered. Shared nodes are left to their other owners.
     fn take_apart(&mut self, budget: &mut usize) -> Apart {
         let Self::Inner(inner) = self else {
             *budget = budget.saturating_sub(self.total());
             return Apart::Gone;
         };
         if Arc::get_mut(inner).is_none() {
-            // Of several that give up a shared node at once exactly one is its last owner, and goes on.
+            // If several owners release a shared node concurrently, `into_inner` gives it to exactly one, which frees
+            // it.
             let Some(last_owned) = Arc::into_inner(mem::take(inner)) else { return Apart::Gone };
             *inner = Arc::new(last_owned);
         }
@@ -165,7 +169,7 @@ impl Node {
     }
 }
 
-/// Whether there is more to take apart.
+/// Whether a node has been freed completely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Apart {
     Gone,
@@ -173,7 +177,7 @@ enum Apart {
 }
 
 /// # Safety
-/// That of [`Leaf::insert`].
+/// The same as for [`Leaf::insert`].
 unsafe fn insert_in_leaf(
     leaf: &mut Arc<Leaf>,
     probe: &Probe<'_>,
@@ -184,21 +188,21 @@ unsafe fn insert_in_leaf(
     let at = leaf.position(probe);
     let before = leaf.heap_bytes();
     if leaf.len() < MAX_LEN {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe { Leaf::insert(leaf, at, element) };
         bytes.replace(before, leaf.heap_bytes());
         return None;
     }
     let right = if edges.last && at == MAX_LEN {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe { Leaf::single(element) }
     } else if edges.first && at == 0 {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         mem::replace(leaf, unsafe { Leaf::single(element) })
     } else {
         let (mut left, mut right) = leaf.split(MAX_LEN / 2);
         let (into, at) = if at <= left.len() { (&mut left, at) } else { (&mut right, at - left.len()) };
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe { Leaf::insert(into, at, element) };
         *leaf = left;
         right
@@ -233,7 +237,7 @@ impl Tree {
         self.len
     }
 
-    /// Bytes of all nodes.
+    /// Returns the total size of all nodes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes
     }
@@ -242,7 +246,7 @@ impl Tree {
         &self.root
     }
 
-    /// How many elements are before the probe: its rank, or that of the first behind it.
+    /// Returns the number of elements before `probe`, which is the rank of the first element at or after it.
     pub fn position(&self, probe: &Probe<'_>) -> usize {
         let (mut node, mut before) = (&self.root, 0);
         loop {
@@ -257,7 +261,8 @@ impl Tree {
         }
     }
 
-    /// How many elements at the beginning have a name that `before` accepts; meant for sets of one score, where names are in order.
+    /// Returns the number of leading elements whose names satisfy `before`. Meant for sets with a single score, where
+    /// names are in order.
     pub fn position_by_name(&self, before: impl Fn(&[u8]) -> bool) -> usize {
         let (mut node, mut passed) = (&self.root, 0);
         loop {
@@ -289,41 +294,42 @@ impl Tree {
         }
     }
 
-    /// Inserts an element that is not there.
+    /// Inserts an element that is not in the tree.
     ///
     /// # Safety
-    /// An owner of the element must stay alive, and must not change the element, until it is removed from this tree and from each
-    /// clone made of it in between, or until these are dropped.
+    /// An owner must keep the element alive and unchanged until it is removed from this tree and from every clone made
+    /// in the meantime, or until those trees are dropped.
     pub unsafe fn insert(&mut self, element: ElementRef<'_>) {
         let probe = Probe::of(element.score(), element.name());
         let mut bytes = Bytes(&mut self.bytes);
-        // SAFETY: nodes only get from one tree to another by cloning a tree, so the caller's promise covers all leaves.
+        // SAFETY: nodes are shared between trees only by cloning a tree, so the caller's guarantee covers all leaves.
         let split = unsafe { self.root.insert(&probe, element, Edges { first: true, last: true }, &mut bytes) };
         self.len += 1;
         let Some(split) = split else { return };
         let left = mem::replace(&mut self.root, Node::Inner(Arc::default()));
         let mut root = Inner::default();
-        // The first separator says nothing: any element will do.
+        // The first separator is arbitrary, so any element will do.
         root.insert(0, split.separator.clone(), left);
         root.insert(1, split.separator, split.node);
         self.bytes += root.heap_bytes();
         self.root = Node::Inner(Arc::new(root));
     }
 
-    /// Removes an element that is there.
+    /// Removes an element that is in the tree.
     pub fn remove(&mut self, element: ElementRef<'_>) {
         let probe = Probe::of(element.score(), element.name());
-        // Its owner may go next: one that stayed would be read after it was freed.
-        let mut same =
-            |removed: ElementRef<'_>| assert!(removed.raw() == element.raw(), "another element stands there");
+        // The caller may free the element next, so removing a different one would leave a dangling pointer.
+        let mut same = |removed: ElementRef<'_>| {
+            assert!(removed.raw() == element.raw(), "the tree holds a different element at this position")
+        };
         let removed = self.root.remove(Seek::Probe(probe), 1, &mut same, &mut Bytes(&mut self.bytes));
-        assert!(removed == 1, "an element is not where its score says");
+        assert!(removed == 1, "the element is missing from the tree");
         self.len -= removed;
         self.drop_spare_roots();
     }
 
-    /// Removes elements from the beginning of the range, at least one and at most those of a leaf, and tells `each` of them
-    /// beforehand. The range must not be empty. Returns how many.
+    /// Removes at least one element, and at most one leaf's, from the start of `range`, which must not be empty. Calls
+    /// `each` for them first, and returns how many.
     pub fn remove_some(&mut self, range: Range<usize>, each: &mut dyn FnMut(ElementRef<'_>)) -> usize {
         debug_assert!(!range.is_empty() && range.end <= self.len);
         let mut bytes = Bytes(&mut self.bytes);
@@ -348,11 +354,11 @@ impl Tree {
         }
     }
 
-    /// Moves an element if it stands alone in memory, and then also its leaf and the separators on the way there, whoever else has these; how many bytes.
-    /// What a clone has too stays where it is.
+    /// Relocates an element that is on a sparse page, along with its leaf and any sparse separators on its path, which
+    /// are copied even if they have other owners. Nodes shared with a clone are not moved. Returns the bytes moved.
     ///
     /// # Safety
-    /// `element` is the one by which the dictionary of this tree's set owns it, in a segment that no clone of the dictionary has.
+    /// `element` is the handle owned by this set's dictionary, in a segment that no clone of the dictionary shares.
     pub unsafe fn relocate(&mut self, element: &mut Scored) -> usize {
         if !element.is_sparse() {
             return 0;
@@ -377,20 +383,21 @@ impl Tree {
                 }
             }
         };
-        // A leaf that a clone has too would be copied, for memory that does not come free.
+        // A shared leaf would have to be copied, and the old memory would not be freed.
         if Arc::get_mut(leaf).is_none() || !element.is_alone() {
             return moved;
         }
-        assert!(leaf.get(at).raw() == element.borrow().raw(), "another element stands there");
+        assert!(leaf.get(at).raw() == element.borrow().raw(), "the tree holds a different element at this position");
         let copy = element.copy();
-        // SAFETY: nobody else owns the old element, so no other set has it, and this leaf is the only one that shows it: none is left that does when it is
-        // freed. From here on the dictionary owns the copy, as `insert` asks for.
+        // SAFETY: the old element has no other owner, so no other set contains it and only this leaf points to it. No
+        // pointer remains when it is freed. The dictionary then owns the copy, as `insert` requires.
         unsafe { Leaf::readdress(leaf, at, copy.borrow()) };
         *element = copy;
         moved + element.heap_bytes() + Leaf::relocate(leaf)
     }
 
-    /// Frees about `budget` elements' worth of nodes and returns whether there are more. Nothing else may be asked of the tree then.
+    /// Frees the nodes of about `budget` elements, and returns whether more remain. The tree must not be used otherwise
+    /// afterwards.
     pub fn drop_some(&mut self, budget: &mut usize) -> bool {
         if self.root.take_apart(budget) == Apart::Left {
             return true;

@@ -5,14 +5,14 @@ use std::ops::{ControlFlow, Range};
 use super::{LexBound, ScoreBound, Zset, compact};
 use crate::types::packed::Item;
 
-/// Which end comes first.
+/// The order of iteration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     Ascending,
     Descending,
 }
 
-/// Ranks count from the lowest, whatever the direction.
+/// A borrowed sorted set in either encoding. Ranks always count from the lowest element, whatever the direction.
 #[derive(Clone, Copy, Debug)]
 pub enum ZsetRef<'a> {
     Compact(&'a [u8]),
@@ -43,7 +43,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// Rank and score.
+    /// Returns the rank and score of `name`.
     #[inline]
     pub fn rank(self, name: &[u8]) -> Option<(usize, f64)> {
         match self {
@@ -52,7 +52,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// The element of a rank.
+    /// Returns the name and score at `rank`.
     pub fn get(self, rank: usize) -> Option<(Item<'a>, f64)> {
         match self {
             Self::Compact(run) => compact::get(run, rank).map(|entry| (entry.name, entry.score)),
@@ -60,7 +60,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// The ranks of the elements between two scores.
+    /// Returns the ranks of the elements between two scores.
     pub fn score_range(self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
         match self {
             Self::Compact(run) => compact::score_range(run, min, max),
@@ -68,7 +68,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// The ranks of the elements between two names. The direction only matters where scores differ.
+    /// Returns the ranks of the elements between two names. `direction` matters only if scores differ.
     pub fn lex_range(self, min: LexBound<'_>, max: LexBound<'_>, direction: Direction) -> Range<usize> {
         match (self, direction) {
             (Self::Compact(run), Direction::Ascending) => compact::lex_range(run, min, max),
@@ -77,8 +77,8 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// Hands names and scores of these ranks, as far as there are any, to `each`. Names of a full set come as strings, even where an integer
-    /// would say the same.
+    /// Calls `each` with the name and score of the elements in `ranks`, ignoring ranks beyond the end. A full set
+    /// passes even integer names as `Item::Str`.
     pub fn for_each(self, ranks: Range<usize>, direction: Direction, mut each: impl FnMut(Item<'a>, f64)) {
         match (self, direction) {
             (Self::Compact(run), Direction::Ascending) => {
@@ -96,7 +96,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// Names and scores from a score on, lowest first, until `each` says that it was enough.
+    /// Calls `each` with names and scores in ascending order, starting at `min`, until it breaks.
     pub fn for_each_from(self, min: ScoreBound, mut each: impl FnMut(Item<'a>, f64) -> ControlFlow<()>) {
         let ended = match self {
             Self::Compact(run) => {
@@ -107,7 +107,7 @@ impl<'a> ZsetRef<'a> {
                 set.ascending_from(min).try_for_each(|element| each(Item::Str(element.name()), element.score()))
             }
         };
-        // Whether by `each` or by the last element.
+        // It does not matter whether `each` stopped early or the elements ran out.
         let (ControlFlow::Continue(()) | ControlFlow::Break(())) = ended;
     }
 }

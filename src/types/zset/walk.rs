@@ -1,7 +1,7 @@
-//! Walks over the elements of a tree, from any index in either direction.
+//! Iterators over the sorted-set tree, from any index in either direction.
 //!
-//! A walk finds its first leaf by index and then goes from leaf to leaf, without allocating. It asks for the cache lines of
-//! elements some steps ahead: their allocations are anywhere.
+//! An iterator finds its first leaf by index and then moves from leaf to leaf without allocating. It prefetches
+//! elements a few steps ahead, because their allocations are scattered.
 
 use std::ops::Range;
 
@@ -11,19 +11,19 @@ use super::node::{Inner, Node};
 use super::order::Probe;
 use super::tree::{MAX_HEIGHT, Tree};
 
-/// So many elements are on their way from memory while one is used.
+/// Prefetch distance in elements.
 const AHEAD: usize = 8;
 
-/// The way from the root to a leaf.
+/// The path from the root to a leaf.
 #[derive(Clone, Debug)]
 struct Path<'a> {
-    /// Inner nodes and which child of each; `depth` of them.
+    /// The inner nodes on the path, each with the child taken. The first `depth` are valid.
     steps: [Option<(&'a Inner, usize)>; MAX_HEIGHT],
     depth: usize,
     leaf: &'a Leaf,
 }
 
-/// Which end of a node.
+/// The first or last child of a node.
 #[derive(Clone, Copy)]
 enum End {
     First,
@@ -31,7 +31,8 @@ enum End {
 }
 
 impl<'a> Path<'a> {
-    /// The way to the element of that index, and its place in the leaf. The end is the place behind the last leaf's last element.
+    /// Returns the path to element `index` and its offset in the leaf. The end position is one past the last leaf's
+    /// last element.
     fn to(tree: &'a Tree, mut index: usize) -> (Self, usize) {
         let (mut steps, mut depth, mut node) = ([None; MAX_HEIGHT], 0, tree.root());
         loop {
@@ -47,7 +48,7 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// The way to the first element that is not before the probe, its place in the leaf, and its index.
+    /// Returns the path to the first element at or after `probe`, its offset in the leaf, and its index in the tree.
     fn to_probe(tree: &'a Tree, probe: &Probe<'_>) -> (Self, usize, usize) {
         let (mut steps, mut depth, mut node, mut before) = ([None; MAX_HEIGHT], 0, tree.root(), 0);
         loop {
@@ -67,7 +68,7 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// Goes to the next leaf, or the one before. There must be one.
+    /// Moves to the next leaf for `End::First`, or to the previous one for `End::Last`. That leaf must exist.
     fn turn(&mut self, to: End) {
         while let Some((inner, child)) = self.steps[self.depth - 1] {
             let next = match to {
@@ -103,26 +104,26 @@ impl<'a> Path<'a> {
     }
 }
 
-/// From the lowest to the highest.
+/// An iterator over elements in ascending order.
 #[derive(Clone, Debug)]
 pub struct Ascending<'a> {
     path: Path<'a>,
-    /// The place of the next element in the leaf.
+    /// Offset of the next element in the leaf.
     at: usize,
     left: usize,
 }
 
-/// From the highest to the lowest.
+/// An iterator over elements in descending order.
 #[derive(Clone, Debug)]
 pub struct Descending<'a> {
     path: Path<'a>,
-    /// The place behind that of the next element in the leaf.
+    /// One past the offset of the next element in the leaf.
     at: usize,
     left: usize,
 }
 
 impl<'a> Ascending<'a> {
-    /// The elements of these indexes, as far as there are any.
+    /// Iterates over the elements in `range`. Indexes beyond the end are ignored.
     pub fn over(tree: &'a Tree, range: Range<usize>) -> Self {
         let range = clamp(tree, range);
         let (path, at) = Path::to(tree, range.start);
@@ -130,7 +131,7 @@ impl<'a> Ascending<'a> {
         Self { path, at, left: range.len() }
     }
 
-    /// The elements that are not before the probe.
+    /// Iterates over the elements at or after `probe`.
     pub fn from(tree: &'a Tree, probe: &Probe<'_>) -> Self {
         let (path, at, index) = Path::to_probe(tree, probe);
         Self { path, at, left: tree.len() - index }
@@ -138,7 +139,7 @@ impl<'a> Ascending<'a> {
 }
 
 impl<'a> Descending<'a> {
-    /// The elements of these indexes, as far as there are any.
+    /// Iterates over the elements in `range`. Indexes beyond the end are ignored.
     pub fn over(tree: &'a Tree, range: Range<usize>) -> Self {
         let range = clamp(tree, range);
         let (path, at) = Path::to(tree, range.end);
