@@ -71,8 +71,6 @@ pub struct Cluster {
     current_epoch: u64,
     /// This node's, or on a replica its primary's.
     open_slots: OpenSlots,
-    /// On a replica: its primary reports `open_slots`, so keys of any other foreign slot are leftovers.
-    knows_imports: bool,
     fresh_imports: Vec<imports::FreshImport>,
     /// At most two per node.
     interruptions: BTreeSet<Interruption>,
@@ -141,7 +139,6 @@ impl Cluster {
             table: Table::new(myself),
             current_epoch: 0,
             open_slots: OpenSlots::new(),
-            knows_imports: false,
             fresh_imports: Vec::new(),
             interruptions: BTreeSet::new(),
             forgotten: BTreeMap::new(),

@@ -14,9 +14,6 @@ use crate::slots::SLOTS;
 /// Followed by a node's ID, the variable that holds its name.
 const MET_AS: &str = "metAs-";
 
-/// Present if the open slots of a replica's line are all that its primary has.
-const KNOWS_IMPORTS: &str = "knowsImports";
-
 const FLAG_NAMES: [(u16, &str); 8] = [
     (flag::MYSELF, "myself"),
     (flag::PRIMARY, "master"),
@@ -55,9 +52,6 @@ impl Cluster {
             if let Some(name) = &node.met_as {
                 vars += &format!(" {MET_AS}{} {name}", node.id);
             }
-        }
-        if self.knows_imports {
-            vars += &format!(" {KNOWS_IMPORTS} 1");
         }
         text + &vars + "\n"
     }
@@ -214,8 +208,6 @@ impl Cluster {
                 self.current_epoch = self.current_epoch.max(parse_epoch(value)?);
             } else if name.eq_ignore_ascii_case("lastVoteEpoch") {
                 self.voter.last_epoch = parse_epoch(value)?;
-            } else if name == KNOWS_IMPORTS {
-                self.knows_imports = self.myself().is_replica();
             } else if let Some(key) =
                 name.strip_prefix(MET_AS).and_then(|id| self.table.find(&NodeId::parse(id.as_bytes())?))
             {

@@ -42,12 +42,7 @@ impl Cluster {
     }
 
     /// Takes the open slots from a heartbeat of this replica's primary.
-    ///
-    /// Heartbeats on a new link lack them until this node has answered. An import may begin meanwhile, so the earlier
-    /// report no longer counts as complete.
     fn learn_open_slots(&mut self, heartbeat: &Heartbeat) {
-        let knows_imports = heartbeat.open_slots.is_some();
-        self.is_unsaved |= std::mem::replace(&mut self.knows_imports, knows_imports) != knows_imports;
         let Some(mut open) = heartbeat.open_slots.clone() else { return };
         open.retain(|_, (_, other)| self.table.find(other).is_some());
         if open != self.open_slots {
@@ -331,7 +326,6 @@ impl Cluster {
 
     /// Makes this replica a primary with the slots of its primary.
     pub(super) fn promote(&mut self, epoch: u64) {
-        self.drop_leftovers();
         let slots = self.table[self.table.head(MYSELF)].slots.clone();
         self.change_role(Role::Primary);
         self.table.assign(&slots, Some(MYSELF));
@@ -339,26 +333,7 @@ impl Cluster {
         self.state.serves_from_ms = 0;
     }
 
-    /// Removes the keys that the primary of this replica had no time to remove: those of lost slots and aborted imports.
-    ///
-    /// Keys of a slot that the primary was importing key by key exist nowhere else. So nothing is removed unless the
-    /// primary has reported its open slots, on a bus link that has worked for as long as the replication link.
-    fn drop_leftovers(&mut self) {
-        let head = self.table.head(MYSELF);
-        let current_until_ms = self.table[head].heard_ms + self.node_timeout() / 2;
-        if !self.knows_imports || self.replication.primary_heard_ms.is_some_and(|heard_ms| heard_ms > current_until_ms)
-        {
-            return;
-        }
-        let foreign = self.table.voters().filter(|key| *key != head).flat_map(|key| self.table[key].slots.iter());
-        let slots: SlotSet = foreign.filter(|slot| !self.open_slots.contains_key(slot)).collect();
-        if !slots.is_empty() {
-            self.actions.push(Action::DropSlots(slots));
-        }
-    }
-
     pub(super) fn change_role(&mut self, role: Role) {
-        self.knows_imports = false;
         // The successor in a manual failover had all of this node's data. If it is empty now, it has lost them.
         let is_hand_over = self.handover.paused_offset().is_some()
             && matches!(role, Role::Replica(Some(key)) if self.is_in_my_shard(key));

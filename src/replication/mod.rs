@@ -250,6 +250,7 @@ impl Replication {
             }
             None => {
                 self.owns_position();
+                self.resume_inherited_removals(io);
                 self.tell_primary(io, primary::Event::Promoted);
             }
         }

@@ -88,30 +88,123 @@ fn lose_slot_during_pause(cluster: &Cluster) -> Conn {
     conn
 }
 
+/// Opens the slot of `key` for import on the first node and writes the key there, as MIGRATE would.
+fn import_key(cluster: &Cluster, key: &str) {
+    let mut conn = cluster.nodes[0].conn();
+    conn.ok(&format!("CLUSTER SETSLOT {} IMPORTING {}", slot_of(key.as_bytes()), cluster.ids[1]));
+    conn.ok("ASKING");
+    conn.ok(&format!("SET {key} 1"));
+    assert_eq!(conn.ok("WAIT 1 0").int(), 1);
+}
+
+/// Promotes the replica with `command` and asserts that `key` is all it has once any removal has ended.
+#[track_caller]
+fn promote_and_expect_only(cluster: &Cluster, command: &str, key: &str) {
+    let (replica, mut conn) = (&cluster.nodes[2], cluster.nodes[2].conn());
+    conn.ok(command);
+    wait_until("the replica is promoted", || !replica.info().is_replica());
+    for slot in [3300, slot_of(key.as_bytes())] {
+        // This waits for the removal. It fails harmlessly if the node owns the slot.
+        conn.cmd(&format!("CLUSTER SETSLOT {slot} IMPORTING {}", cluster.ids[1]));
+    }
+    assert_eq!(conn.ok("KEYS *").items(), [Reply::Bulk(key.into())]);
+}
+
+/// Waits until the replica has received a repetition of the removal's note, the only traffic of a paused primary.
+fn wait_for_removal_note(cluster: &Cluster) {
+    let replica = &cluster.nodes[2];
+    wait_until("the replica knows the owner", || line_of(replica, &cluster.ids[1]).contains(" 3300 "));
+    wait_until("the link is up", || replica.info().link_up());
+    let offset = cluster.nodes[0].info().offset();
+    wait_until("the note has arrived", || replica.info().offset() > offset);
+}
+
+const NO_PINGS: (&str, &str) = ("repl-ping-replica-period", "50");
+
 #[test]
 fn a_promoted_replica_removes_the_keys_of_lost_slots_but_not_imported_ones() {
-    for restarts in [false, true] {
-        let directives = [("appendonly", "yes"), ("appendfsync", "always")];
-        let mut cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Basalt(2)], &directives);
-        let (imported, mut conn) = (cluster.key_of(1), cluster.nodes[0].conn());
-        conn.ok(&format!("CLUSTER SETSLOT {} IMPORTING {}", slot_of(imported.as_bytes()), cluster.ids[1]));
-        conn.ok("ASKING");
-        conn.ok(&format!("SET {imported} 1"));
+    for (restarts, crashes) in [(false, false), (true, false), (false, true)] {
+        let directives = [("appendonly", "yes"), ("appendfsync", "always"), NO_PINGS];
+        let mut cluster = Cluster::start(&[Kind::Basalt(3), Kind::Basalt(1)], &[Kind::Basalt(2)], &directives);
+        let imported = cluster.key_of(1);
+        import_key(&cluster, &imported);
         lose_slot_during_pause(&cluster);
         if restarts {
-            let replica = &cluster.nodes[2];
-            wait_until("the replica knows the owner", || line_of(replica, &cluster.ids[1]).contains(" 3300 "));
-            replica.conn().ok("CLUSTER SAVECONFIG");
-            cluster.nodes[0].kill();
             cluster.nodes[2].stop();
             restart(&mut cluster.nodes[2]);
-            assert_eq!(tagged_keys(&cluster.nodes[2]), KEYS as i64);
         }
-        let mut conn = cluster.nodes[2].conn();
-        conn.ok(if restarts { "CLUSTER FAILOVER TAKEOVER" } else { "CLUSTER FAILOVER" });
-        wait_until("the leftovers are gone", || tagged_keys(&cluster.nodes[2]) == 0);
-        assert_eq!(conn.ok("KEYS *").items(), [Reply::Bulk(imported.into_bytes())]);
+        if restarts || crashes {
+            wait_for_removal_note(&cluster);
+        }
+        if crashes {
+            cluster.nodes[0].kill();
+        }
+        assert_eq!(tagged_keys(&cluster.nodes[2]), KEYS as i64);
+        let command = if crashes { "CLUSTER FAILOVER TAKEOVER" } else { "CLUSTER FAILOVER" };
+        promote_and_expect_only(&cluster, command, &imported);
     }
+}
+
+#[test]
+fn a_promoted_replica_keeps_the_keys_of_an_import_closed_with_stable() {
+    let cluster = Cluster::start(&[Kind::Basalt(2); 2], &[Kind::Basalt(1)], &[]);
+    // The slot has been through a removal, whose end the replica must have noted.
+    fill(&mut cluster.nodes[0].conn());
+    seize(&cluster, 1);
+    import_key(&cluster, "b");
+    let is_open = || line_of(&cluster.nodes[2], &cluster.ids[2]).contains("-<-");
+    wait_until("the replica knows the open slot", is_open);
+    cluster.nodes[0].conn().ok("CLUSTER SETSLOT 3300 STABLE");
+    wait_until("the replica knows that it is closed", || !is_open());
+    promote_and_expect_only(&cluster, "CLUSTER FAILOVER", "b");
+}
+
+#[test]
+fn a_promoted_replica_keeps_imported_keys_after_missed_heartbeats() {
+    let mut cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Basalt(1)], &[]);
+    let (imported, mut conn) = (cluster.key_of(1), cluster.nodes[2].conn());
+    conn.ok("DEBUG DROP-CLUSTER-PACKET-FILTER -2");
+    import_key(&cluster, &imported);
+    cluster.nodes[0].kill();
+    assert!(!line_of(&cluster.nodes[2], &cluster.ids[2]).contains("-<-"));
+    promote_and_expect_only(&cluster, "CLUSTER FAILOVER TAKEOVER", &imported);
+}
+
+#[test]
+fn a_replica_that_missed_the_end_of_a_removal_keeps_later_imports() {
+    let directives = [NO_PINGS, ("repl-backlog-size", "16384")];
+    let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Basalt(1)], &directives);
+    let (mut conn, replica) = (lose_slot_during_pause(&cluster), &cluster.nodes[2]);
+    wait_for_removal_note(&cluster);
+    // A wrong password keeps the replica away until it needs a full sync.
+    replica.set("masterauth", "wrong");
+    conn.ok("CLIENT KILL TYPE replica");
+    conn.ok("CLIENT UNPAUSE");
+    conn.ok(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", cluster.ids[1]));
+    conn.argv(&["SET", "f", &"x".repeat(2 << 20)]);
+    for line in ["DEL f", "ASKING", "SET b 1", "CLUSTER SETSLOT 3300 STABLE"] {
+        conn.ok(line);
+    }
+    replica.set("masterauth", "");
+    wait_until("the replica has resynchronised", || replica.info().link_up() && tagged_keys(replica) == 1);
+    assert_eq!(info_number(&mut conn, "sync_full"), 2);
+    promote_and_expect_only(&cluster, "CLUSTER FAILOVER", "b");
+}
+
+#[test]
+fn a_client_cannot_forge_the_note_of_a_removal() {
+    let cluster = Cluster::start(&[Kind::Basalt(1); 2], &[Kind::Basalt(1)], &[]);
+    let (imported, mut conn) = (cluster.key_of(1), cluster.nodes[0].conn());
+    import_key(&cluster, &imported);
+    conn.ok(&format!("CLUSTER SETSLOT {} STABLE", slot_of(imported.as_bytes())));
+    let note = "removing-slots:0-16383";
+    let script = "redis.call('SET', KEYS[1], 1) redis.call('PING', ARGV[1]) redis.call('DEL', KEYS[1])";
+    assert!(!conn.argv(&["EVAL", script, "1", "f", note]).is_error());
+    let ping = format!("PING {note}");
+    for line in [&ping, "MULTI", "SET f 1", &ping, "DEL f", "EXEC"] {
+        conn.ok(line);
+    }
+    promote_and_expect_only(&cluster, "CLUSTER FAILOVER", &imported);
 }
 
 #[test]

@@ -51,6 +51,17 @@ fn basalt_and_redis_start_from_each_others_files() {
 }
 
 #[test]
+fn unknown_variables_in_nodes_conf_are_ignored() {
+    let mut node = start_node(Basalt(1), &[]);
+    let (file, before) = (node.server().dir().join("nodes.conf"), id(&node));
+    node.stop();
+    let text = fs::read_to_string(&file).expect("a file");
+    fs::write(&file, format!("{} knowsImports 1\n", text.trim_end())).expect("a file");
+    node.restart();
+    assert_eq!(id(&node), before);
+}
+
+#[test]
 fn a_table_that_cannot_be_saved_is_saved_later() {
     let mut node = start_node(Basalt(1), &[]);
     let file = node.server().dir().join("nodes.conf");

@@ -338,6 +338,10 @@ impl Feed {
     /// Whether the target is to run a command. MULTI and EXEC are left out: nobody sees the keys there yet.
     fn forwards(&mut self, args: &Args<'_>) -> Result<bool, &'static str> {
         const UNKNOWN: &str = "A write cannot be forwarded, as its command is renamed or its keys are not known";
+        if args.is(0, "ping") {
+            // A slot note. It keeps this name even if `rename-command` has changed the command.
+            return Ok(false);
+        }
         let command = self.commands.get(self.commands.lookup(args).ok_or(UNKNOWN)?);
         match command.handler {
             Handler::Data(_) => {}

@@ -1,6 +1,13 @@
-//! Imports that a node learns of from its primary's stream or from its append-only file. It hides their keys, and removes them if it becomes a primary.
+//! Slot imports and key removals in progress on a primary, as recorded in its replication stream or append-only file.
 //!
-//! Valkey and Redis announce them with `CLUSTER SYNCSLOTS`. Basalt lists the slots in the message of a PING, which every Redis accepts and ignores.
+//! A replica hides the keys of such imports. If it is promoted, it removes them and finishes the removals.
+//!
+//! Valkey and Redis announce imports with `CLUSTER SYNCSLOTS`. Basalt writes a [`Note`] as the message of a PING, which
+//! every Redis version accepts and ignores. A client's PING is never replicated, so clients cannot forge a note.
+//!
+//! Invariants
+//! - Only a note makes keys removable. Without one, they stay.
+//! - [`Note::Removed`] precedes every later write to its slots in the stream.
 
 use std::collections::BTreeMap;
 
@@ -9,27 +16,54 @@ use crate::commands::options::slot;
 use crate::resp::Args;
 use crate::slots::SlotSet;
 
-/// What the message of such a PING begins with.
-const NOTE_PREFIX: &str = "importing-slots:";
+/// A record about slots in the replication stream.
+#[derive(Clone, Copy)]
+pub enum Note {
+    /// Lists all slots that are being imported atomically, replacing the previous list.
+    Importing,
+    /// The primary is removing all keys of these slots.
+    Removing,
+    /// The removal of these slots has ended.
+    Removed,
+}
+
+impl Note {
+    const ALL: [Note; 3] = [Note::Importing, Note::Removing, Note::Removed];
+
+    fn prefix(self) -> &'static str {
+        match self {
+            Note::Importing => "importing-slots:",
+            Note::Removing => "removing-slots:",
+            Note::Removed => "removed-slots:",
+        }
+    }
+
+    /// Returns the message of the PING that carries this note.
+    pub fn message(self, slots: &SlotSet) -> String {
+        format!("{}{}", self.prefix(), ranges_text(slots))
+    }
+
+    /// Splits a PING message into its note and the text of its slot ranges.
+    fn parse(message: &[u8]) -> Option<(Note, &[u8])> {
+        Note::ALL.into_iter().find_map(|note| Some((note, message.strip_prefix(note.prefix().as_bytes())?)))
+    }
+}
 
 /// Imports that are tracked; the keys of further ones are treated like any other.
 const MAX_IMPORTS: usize = 1024;
 /// Bytes of an import's name that tell it from others.
 const NAME_BYTES: usize = 64;
 
-/// The message that says which slots are being imported now.
-pub fn note(slots: &SlotSet) -> String {
-    format!("{NOTE_PREFIX}{}", ranges_text(slots))
-}
-
 /// Whether a PING or CLUSTER command of a stream is about slot migration.
 pub fn is_note(args: &Args<'_>) -> bool {
-    args.opt(1).is_some_and(|word| word.starts_with(NOTE_PREFIX.as_bytes()) || word.eq_ignore_ascii_case(b"syncslots"))
+    args.opt(1).is_some_and(|word| Note::parse(word).is_some() || word.eq_ignore_ascii_case(b"syncslots"))
 }
 
 #[derive(Default)]
 pub struct Inherited {
     by_name: BTreeMap<Vec<u8>, SlotSet>,
+    /// The slots whose removal has begun and not ended.
+    removing: SlotSet,
 }
 
 impl Inherited {
@@ -38,9 +72,16 @@ impl Inherited {
         let behind = |word: &'static str| {
             args.iter_from(0).skip_while(move |arg| !arg.eq_ignore_ascii_case(word.as_bytes())).skip(1)
         };
-        if let Some(ranges) = args.opt(1).and_then(|message| message.strip_prefix(NOTE_PREFIX.as_bytes())) {
-            self.by_name.clear();
-            self.set(b"", parse_ranges(ranges));
+        if let Some((note, ranges)) = args.opt(1).and_then(Note::parse) {
+            let slots = parse_ranges(ranges);
+            match note {
+                Note::Importing => {
+                    self.forget_imports();
+                    self.set(b"", slots);
+                }
+                Note::Removing => self.removing = self.removing.union(&slots),
+                Note::Removed => self.removing = self.removing.difference(&slots),
+            }
         } else if let Some(name) = behind("name").next() {
             // ESTABLISH has slots, FINISH has none.
             self.set(name, from_bounds(behind("slotsrange")));
@@ -60,6 +101,15 @@ impl Inherited {
         } else if self.by_name.len() < MAX_IMPORTS {
             self.by_name.insert(name.to_vec(), slots);
         }
+    }
+
+    pub fn forget_imports(&mut self) {
+        self.by_name.clear();
+    }
+
+    /// Returns the slots with an unfinished removal, and forgets them.
+    pub fn take_removals(&mut self) -> SlotSet {
+        std::mem::take(&mut self.removing)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -40,6 +40,6 @@ pub mod status;
 mod values;
 
 pub use feed::{Feed, Part, Wanted};
-pub use inherited::{Inherited, is_note, note};
+pub use inherited::{Inherited, Note, is_note};
 pub use intake::Intake;
 pub use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Step, Timeouts, Word};

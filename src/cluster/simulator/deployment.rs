@@ -30,8 +30,16 @@ struct Entry {
     /// Unique, so two logs that have an entry in common agree up to it.
     id: u64,
     slot: u16,
-    /// `None` removes all keys of the slot.
-    key: Option<u64>,
+    change: Change,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Key(u64),
+    /// A note that the slot's keys are being removed or imported. Any later entry of the slot ends it.
+    Note,
+    /// Removes all keys of the slot.
+    Flush,
 }
 
 pub struct Write {
@@ -75,6 +83,8 @@ struct Node {
     topology: Topology,
     version: Option<(u32, u32, bool)>,
     removals: Vec<(u16, u64)>,
+    /// On a replica: the length of the log when it began to follow. Earlier notes do not count.
+    notes_from: Option<usize>,
     side: Option<Side>,
     inbox: VecDeque<(u64, Message)>,
     is_stopping: bool,
@@ -140,6 +150,7 @@ impl Deployment {
             let node = &mut self.nodes[host];
             (node.log, node.synced, node.loads_until_ms) = (Vec::new(), 0, Some(self.world.now_ms + duration_ms));
             node.unconfirmed.clear();
+            node.notes_from = None;
             self.report(host, false);
         }
     }
@@ -181,14 +192,19 @@ impl Deployment {
         self.writer_of(MOVED_SLOT).is_some_and(|host| host % SHARDS == 1)
     }
 
-    /// At rest: the owners have the writes that must survive, and no other primary has keys of their slots.
+    /// Asserts, at rest, that the owners have the writes that must survive.
     pub fn check_keys(&self, must_survive: impl Fn(&Write) -> bool) {
         for slot in 0..SLOTS {
-            let owner = self.writer_of(slot).expect("an owner");
-            let keys = self.keys(owner, slot);
+            let keys = self.keys(self.writer_of(slot).expect("an owner"), slot);
             let wanted = self.writes.iter().filter(|write| write.slot == slot && must_survive(write));
             assert_eq!(wanted.filter(|write| !keys.contains(&write.key)).count(), 0, "writes to slot {slot} are lost");
-            for host in (0..self.nodes.len()).filter(|host| *host != owner && self.primary_of(*host).is_none()) {
+        }
+    }
+
+    /// Asserts, at rest, that no primary has keys of another primary's slots.
+    pub fn check_no_leftovers(&self) {
+        for host in (0..self.nodes.len()).filter(|host| self.primary_of(*host).is_none()) {
+            for slot in (0..SLOTS).filter(|slot| self.writer_of(*slot) != Some(host)) {
                 assert!(self.keys(host, slot).is_empty(), "host {host} keeps keys of slot {slot}");
             }
         }
@@ -212,7 +228,7 @@ impl Deployment {
         for slot in 0..SLOTS {
             let Some(host) = self.writer_of(slot) else { continue };
             let key = self.last_id;
-            self.append(host, slot, Some(key));
+            self.append(host, slot, Change::Key(key));
             let node = &mut self.nodes[host];
             node.unconfirmed.push_back((node.log.len(), self.writes.len()));
             self.writes.push(Write { slot, key, is_confirmed: false });
@@ -270,11 +286,13 @@ impl Deployment {
     // Data
 
     fn keys(&self, host: usize, slot: u16) -> BTreeSet<u64> {
-        self.nodes[host].log.iter().rev().filter(|entry| entry.slot == slot).map_while(|entry| entry.key).collect()
+        let changes = self.nodes[host].log.iter().rev().filter(|entry| entry.slot == slot).map(|entry| entry.change);
+        let current = changes.take_while(|change| *change != Change::Flush);
+        current.filter_map(|change| if let Change::Key(key) = change { Some(key) } else { None }).collect()
     }
 
-    fn append(&mut self, host: usize, slot: u16, key: Option<u64>) {
-        self.nodes[host].log.push(Entry { id: self.last_id, slot, key });
+    fn append(&mut self, host: usize, slot: u16, change: Change) {
+        self.nodes[host].log.push(Entry { id: self.last_id, slot, change });
         self.last_id += 1;
         self.world.hosts[host].offset = self.nodes[host].log.len() as u64;
     }
@@ -285,17 +303,33 @@ impl Deployment {
         let mut removals = std::mem::take(&mut self.nodes[host].removals);
         removals.extend(dropped.iter().flat_map(SlotSet::iter).map(|slot| (slot, now_ms + REMOVAL_MS)));
         if self.primary_of(host).is_some() {
+            let node = &mut self.nodes[host];
+            node.notes_from.get_or_insert(node.log.len());
             return;
+        }
+        if let Some(from) = self.nodes[host].notes_from.take() {
+            let is_foreign = |slot: &u16| self.nodes[host].topology.owner(*slot) != Some(Topology::MYSELF);
+            let inherited = (0..SLOTS).filter(is_foreign).filter(|slot| self.has_open_note(host, *slot, from));
+            removals.extend(inherited.map(|slot| (slot, now_ms + REMOVAL_MS)));
         }
         let is_paused = self.is_paused(host);
         for (slot, due_ms) in removals {
             let has_returned = self.nodes[host].topology.owner(slot) == Some(Topology::MYSELF);
             if !is_paused && (due_ms <= now_ms || has_returned) {
-                self.append(host, slot, None);
+                self.append(host, slot, Change::Flush);
             } else {
+                if !self.world.hosts[host].are_writes_paused && !self.has_open_note(host, slot, 0) {
+                    self.append(host, slot, Change::Note);
+                }
                 self.nodes[host].removals.push((slot, due_ms));
             }
         }
+    }
+
+    /// Whether the slot's last entry at or after index `from` is a note.
+    fn has_open_note(&self, host: usize, slot: u16, from: usize) -> bool {
+        let last = self.nodes[host].log[from..].iter().rfind(|entry| entry.slot == slot);
+        last.is_some_and(|entry| entry.change == Change::Note)
     }
 
     // Replication
@@ -454,7 +488,8 @@ impl Deployment {
             Message::Word(word) => self.handle(host, Input::Heard(Some(word))),
             Message::Keys(keys) => {
                 let present = self.keys(host, MOVED_SLOT);
-                keys.difference(&present).for_each(|key| self.append(host, MOVED_SLOT, Some(*key)));
+                keys.difference(&present).for_each(|key| self.append(host, MOVED_SLOT, Change::Key(*key)));
+                self.append(host, MOVED_SLOT, Change::Note);
             }
             Message::Closed => self.handle(host, Input::LinkLost),
         }
@@ -482,7 +517,7 @@ impl Deployment {
             (Phase::Preparing | Phase::CleaningUp(_), Some(_)) if self.primary_of(host).is_some() => {}
             (Phase::Preparing | Phase::CleaningUp(_), Some(_)) if !self.is_paused(host) => {
                 if self.nodes[host].topology.owner(MOVED_SLOT) != Some(Topology::MYSELF) {
-                    self.append(host, MOVED_SLOT, None);
+                    self.append(host, MOVED_SLOT, Change::Flush);
                 }
             }
             (Phase::ReplicatingSnapshot | Phase::ReplicatingRest, Some(until_ms)) => {

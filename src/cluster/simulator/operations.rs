@@ -1,7 +1,8 @@
 //! Planned operations, each disturbed in every way at each of its steps.
 //!
 //! No slot may have two nodes that take writes. An operation that meets only other planned ones must lose no
-//! acknowledged write, and one that meets a crash no confirmed write. Afterwards no primary may have keys of another's slots.
+//! acknowledged write, and one that meets a crash no confirmed write. Planned operations must
+//! also leave no primary with keys of another primary's slots.
 
 use super::deployment::{Deployment, NODE_TIMEOUT_MS, SHARDS};
 use super::setting;
@@ -125,6 +126,10 @@ fn run(seed: u64, hosts: usize, operation: Act, faults: &[Act], step: usize) -> 
     }
     let may_lose_writes = pending.is_empty() && faults.iter().any(|fault| fault.may_lose_writes());
     history.deployment.check_keys(|write| write.is_confirmed || !may_lose_writes);
+    // A crash can lose the note of a removal like any other unconfirmed write.
+    if !may_lose_writes {
+        history.deployment.check_no_leftovers();
+    }
     if !pending.is_empty() {
         assert_eq!(history.deployment.has_migrated(), matches!(operation, Act::Migrate));
         let primary = history.deployment.world.machine(SOURCE).myself();

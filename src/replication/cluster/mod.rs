@@ -316,7 +316,8 @@ fn check(config: &Config) -> Result<(), &'static str> {
 
 impl Replication {
     /// The node has its data: the bus begins as soon as it is known which slots they are in.
-    pub(super) fn join_cluster(&self, io: &mut ShardIo) {
+    pub(super) fn join_cluster(&mut self, io: &mut ShardIo) {
+        self.forget_inherited_removals();
         if self.cluster.is_some() {
             self.order_all(io, || Order::FindUsedSlots);
         }

@@ -490,6 +490,11 @@ impl Replication {
         let history = self.primary.machine.stream().history();
         let (id, offset) = (new_id.unwrap_or_else(|| history.id().to_owned()), history.offset());
         let database = self.replica.stream.database();
+        if id == history.id() {
+            self.forget_inherited_removals();
+        } else {
+            self.forget_inherited();
+        }
         self.tell_primary(io, PrimaryEvent::Continued { id, offset });
         self.stream_begins(offset, database);
         self.replica.note_in_sync();

@@ -422,6 +422,7 @@ impl Replication {
         let Some((Position { id, offset }, database)) = self.replica.standing.replaced() else { return };
         self.data_replaced(io);
         self.on_data_synchronised();
+        self.forget_inherited();
         self.tell_primary(io, PrimaryEvent::NewHistory { id, offset });
         self.stand_at(offset, database);
         self.replica.sync = None;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::{NOT_ENABLED, drop_slots};
-use crate::cluster::migration::{self, OUT_OF_MEMORY, Part, Wanted, Word, requests};
+use crate::cluster::migration::{Note, OUT_OF_MEMORY, Part, Wanted, Word, requests};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome, clipped};
 use crate::keyspace::ExpiryMode;
@@ -234,9 +234,13 @@ impl Shard {
         }
         let importing = &mut self.data.importing;
         importing.note_at_ms = importing.slots.as_ref().map(|_| self.now_ms + NOTE_INTERVAL_MS);
+        let slots = importing.slots.clone().unwrap_or_default();
+        self.log_slot_note(Note::Importing, &slots);
+    }
+
+    pub(super) fn log_slot_note(&mut self, note: Note, slots: &SlotSet) {
         if self.data.log.is_on() {
-            let note = migration::note(&importing.slots.clone().unwrap_or_default());
-            self.data.log.enter(1, |batch| batch.words(0, &[b"PING", note.as_bytes()]));
+            self.data.log.enter(1, |batch| batch.words(0, &[b"PING", note.message(slots).as_bytes()]));
         }
     }
 

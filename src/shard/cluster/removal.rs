@@ -7,13 +7,14 @@
 //! - a step waits for a long script outside the lock queues, like other requests for all keys (`transactions/deferred.rs`)
 //! - if a slot takes writes again before it is empty, the lock is kept until it is: no later write is removed
 //!
-//! A replica that takes over before the removal has ended continues it (`cluster/ownership.rs`). It could not tell the
-//! remaining keys from newly imported ones, so a slot is opened for import only after its removal.
+//! Each shard logs which of its slots it is removing, so that a promoted replica can finish the removal
+//! (`cluster/migration/inherited.rs`). It logs the end for a slot under the lock, and so before any later write to it.
 
 use std::rc::Rc;
 
 use tracing::info;
 
+use crate::cluster::migration::Note;
 use crate::commands::{Error, options};
 use crate::keyspace::EventClass;
 use crate::resp::Out;
@@ -23,12 +24,15 @@ use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_task};
 use crate::shard::limits::REMOVED_A_STEP;
 use crate::shard::role::Role;
 use crate::shard::transactions::cross_core::Waiter;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Hold, Shard, ShardIo};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
 /// Looking for a slot's keys costs about as much as removing this many.
 const KEYS_A_LOOK: usize = 8;
+
+/// How often a removal is announced again, for replicas that have reconnected since.
+const ANNOUNCE_INTERVAL_MS: u64 = 200;
 
 /// The background removal of one core.
 #[derive(Default)]
@@ -36,6 +40,10 @@ pub struct Removal {
     state: State,
     /// The slots that may still have keys.
     pending: SlotSet,
+    /// The slots that were logged as [`Note::Removing`] and not yet as [`Note::Removed`].
+    announced: SlotSet,
+    /// When the announcement is next repeated.
+    announce_at_ms: u64,
     removed_keys: usize,
     /// Who is told when none is left.
     waiting: Vec<Sender<()>>,
@@ -165,6 +173,7 @@ impl Shard {
         if matches!(self.role(), Role::Replica { .. }) && self.cluster.topology().primary.is_some() {
             self.cluster.removal.pending = SlotSet::default();
         }
+        self.announce_removal();
         if !self.gates.behind {
             self.lock_for_removal();
             self.run_unlocked(io);
@@ -190,6 +199,34 @@ impl Shard {
         }
     }
 
+    /// Logs this shard's pending slots if any is new or the interval has passed.
+    ///
+    /// Unlike the removal itself, this continues during CLIENT PAUSE. It stops only while the stream must not grow.
+    fn announce_removal(&mut self) {
+        let is_held = |why| self.pauses.is_held_for(why);
+        if self.role() != Role::Primary || [Hold::Failover, Hold::Shutdown, Hold::Reload].into_iter().any(is_held) {
+            return;
+        }
+        let removal = &mut self.cluster.removal;
+        let own = removal.pending.intersection(self.data.keyspace.slots());
+        let is_due = removal.announce_at_ms <= self.now_ms || !own.difference(&removal.announced).is_empty();
+        if is_due && !own.is_empty() {
+            removal.announced = removal.announced.union(&own);
+            removal.announce_at_ms = self.now_ms + ANNOUNCE_INTERVAL_MS;
+            self.log_slot_note(Note::Removing, &own);
+        }
+    }
+
+    /// Logs the end of the removal for the announced slots that are empty.
+    fn announce_removed(&mut self) {
+        let removal = &mut self.cluster.removal;
+        let removed = removal.announced.difference(&removal.pending);
+        if !removed.is_empty() {
+            removal.announced = removal.announced.difference(&removed);
+            self.log_slot_note(Note::Removed, &removed);
+        }
+    }
+
     /// Pending slots that clients may write to.
     fn returned_slots(&self) -> impl Iterator<Item = u16> {
         self.cluster.removal.pending.iter().filter(|slot| self.cluster.view.takes_writes(*slot))
@@ -211,6 +248,7 @@ impl Shard {
             }
             self.cluster.removal.pending.remove(slot);
         }
+        self.announce_removed();
         self.process_key_changes(io, None);
     }
 

@@ -229,13 +229,9 @@ impl Replication {
 
     /// At the end of each tick.
     pub(in crate::replication) fn drive_migrations(&mut self, io: &mut ShardIo) {
-        let notes = mem::take(&mut self.replica.applier.migration_notes);
+        self.read_slot_notes();
         if self.cluster.is_none() {
             return;
-        }
-        for note in notes {
-            self.migrations.inherited.take_note(&note.args());
-            self.migrations.hidden_is_outdated = true;
         }
         self.follow_topology();
         self.follow_failovers();
@@ -255,6 +251,45 @@ impl Replication {
         self.turn(io, |all| &mut all.pause, hold, BarrierWork::HoldWrites { why: Hold::Migration, hold });
         self.turn(io, |all| &mut all.journal, logs, BarrierWork::LogForExport(logs));
         self.drain_for_failover(io);
+    }
+
+    /// Applies the slot notes that have been read from the primary's stream or the append-only file.
+    fn read_slot_notes(&mut self) {
+        let notes = mem::take(&mut self.replica.applier.migration_notes);
+        for note in notes.iter().filter(|_| self.cluster.is_some()) {
+            self.migrations.inherited.take_note(&note.args());
+            self.migrations.hidden_is_outdated = true;
+        }
+    }
+
+    /// Forgets the primary's unfinished removals, because the notes that end them may never arrive.
+    ///
+    /// A restarted primary, for example, does not log the end of a removal from its previous run. A removal that is
+    /// still running is announced again.
+    pub(in crate::replication) fn forget_inherited_removals(&mut self) {
+        self.read_slot_notes();
+        self.migrations.inherited.take_removals();
+    }
+
+    /// Forgets the primary's imports and removals, after a full sync or a change of the replication ID.
+    pub(in crate::replication) fn forget_inherited(&mut self) {
+        self.forget_inherited_removals();
+        self.migrations.inherited.forget_imports();
+        self.migrations.hidden_is_outdated = true;
+    }
+
+    /// Finishes the removals that the former primary had begun. Slots that accept writes here keep their keys.
+    ///
+    /// Must be called during the promotion, when the old stream is fully applied and all keys are still locked.
+    pub(in crate::replication) fn resume_inherited_removals(&mut self, io: &mut ShardIo) {
+        self.read_slot_notes();
+        let slots = self.migrations.inherited.take_removals();
+        let Some(cluster) = self.cluster.as_ref().filter(|_| !slots.is_empty()) else { return };
+        let topology = cluster.machine.topology();
+        let is_foreign = |slot: &u16| topology.owner(*slot).is_some_and(|owner| owner != Topology::MYSELF);
+        let slots: SlotSet =
+            slots.iter().filter(is_foreign).filter(|slot| !topology.importing.contains_key(slot)).collect();
+        self.order_all(io, || Order::DropSlots(slots.clone()));
     }
 
     /// Aborts the jobs that a failover or a shutdown makes unsafe.
