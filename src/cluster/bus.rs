@@ -1,9 +1,9 @@
-//! The links to other nodes, and each node's timer: when to connect, to ping, to give a link up and to suspect.
+//! Cluster bus links, and the per-node timer that decides when to connect, ping, drop a link or suspect the node.
 //!
 //! Invariants
-//! - a node has at most one outgoing and one incoming link, and these name it as their `node`
-//! - every other link is incoming and listed as unidentified
-//! - a node's timer is never later than its next deadline; a timer that fires early does nothing
+//! - A node has at most one outgoing and one incoming link. Both refer to it in their `node` field.
+//! - Every other link is incoming and listed as unidentified.
+//! - A node's timer never fires later than its next deadline. A timer that fires early does nothing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -19,16 +19,18 @@ use super::table::{Key, MYSELF};
 use super::wire::{self, Body, Dialect, Payload, kind};
 use super::{Action, Cluster, LinkId, Loss, Publication};
 
-/// The time between attempts to connect. After `QUICK_DIALS` attempts the longer one applies: a node that returns connects by itself.
+/// The delay between connection attempts. After `QUICK_DIALS` attempts `SLOW_REDIAL_MS` applies, because a node that
+/// comes back opens a connection itself.
 pub const REDIAL_MS: u64 = 100;
 const SLOW_REDIAL_MS: u64 = 500;
 const QUICK_DIALS: u32 = 20;
-/// How long an attempt to connect may take if the node has another name to try.
+/// The connect timeout if the node has another host name to try.
 const NEXT_HOST_MS: u64 = 2000;
-/// Links and handshakes get this long, however short the node timeout is.
+/// The minimum timeout for links and handshakes, however short the node timeout is.
 const MIN_PATIENCE_MS: u64 = 1000;
 const MIN_PING_INTERVAL_MS: u64 = 10;
-/// Up to this size, nodes are pinged four times in a node timeout instead of twice, and a resolved epoch collision is announced at once.
+/// Up to this cluster size, nodes are pinged four times per node timeout instead of twice, and a resolved epoch
+/// collision is announced immediately.
 pub const SMALL_CLUSTER_NODES: usize = 100;
 
 #[derive(Default)]
@@ -37,7 +39,8 @@ pub struct Bus {
     unidentified: BTreeSet<LinkId>,
     last_link: u64,
     timers: BinaryHeap<Reverse<(u64, Key)>>,
-    /// Whether a peer has shown this node its IP address since the start. The saved one may be out of date.
+    /// Whether this node has learned its IP address from a peer's connection since start-up. The saved address may be
+    /// stale.
     pub knows_own_ip: bool,
     /// The earliest time to send the whole table to a peer again.
     pub full_gossip_ms: u64,
@@ -50,16 +53,16 @@ pub struct Bus {
 #[derive(Default)]
 pub struct Link {
     pub node: Option<Key>,
-    /// `None` until it is established.
+    /// The link's IP addresses. `None` until the link is established.
     pub ends: Option<Ends>,
     pub is_dialled_by_name: bool,
     pub dialect: Dialect,
     pub created_ms: u64,
     pub received_ms: u64,
     pub pinged_ms: u64,
-    /// This node's revision at the last full exchange. While it is the present one, beats suffice.
+    /// This node's revision at the last full heartbeat. While it is current, short heartbeats (beats) are enough.
     pub revision: Option<u32>,
-    /// The difference of the two digests of members when the whole table was last sent.
+    /// The XOR of both nodes' membership digests when the whole table was last sent.
     pub members_difference: u32,
     /// An incomplete frame.
     pub input: Vec<u8>,
@@ -78,7 +81,7 @@ pub struct Stats {
     pub overflows: u64,
 }
 
-/// By type of message.
+/// Message and byte counts, indexed by message type.
 #[derive(Default)]
 pub struct Traffic {
     pub messages: [u64; kind::NAMES.len()],
@@ -138,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// To be called when a deadline of the node may have come nearer.
+    /// Moves the node's timer forward to its next deadline. Call this whenever a deadline may have become earlier.
     pub(super) fn schedule(&mut self, key: Key) {
         debug_assert_ne!(key, MYSELF);
         let at_ms = self.next_step(&self.table[key]).0.max(self.now());
@@ -162,7 +165,8 @@ impl Cluster {
             let patience = if node.hosts().count() > 1 { patience.min(NEXT_HOST_MS) } else { patience };
             return earlier(of_node, (link.created_ms + patience, Step::GiveUp(id)));
         }
-        // A node that is heard on its own link gets longer: the PING may be queued behind published messages.
+        // Allow more time if the node is still sending on its own link: the PING may be queued after published
+        // messages.
         let give_up_ms = node.ping_sent_ms.map_or(u64::MAX, |sent_ms| {
             let since_ms = sent_ms.max(link.created_ms);
             node.heard_ms.clamp(since_ms, since_ms + 3 * patience) + patience
@@ -182,7 +186,7 @@ impl Cluster {
         interval.max(MIN_PING_INTERVAL_MS)
     }
 
-    /// Tries the node's address and names in turn.
+    /// Connects to the node, trying its address and host names in turn.
     fn dial(&mut self, key: Key) {
         let now_ms = self.now();
         let node = &mut self.table[key];
@@ -198,7 +202,7 @@ impl Cluster {
         let link = Link {
             node: Some(key),
             is_dialled_by_name: host != node.address.ip,
-            // The node may have been restarted as another program.
+            // The peer may have been restarted as a different server or version.
             dialect: node.dialect.min(Dialect::Redis72),
             created_ms: now_ms,
             ..Link::default()
@@ -207,7 +211,7 @@ impl Cluster {
         self.actions.push(Action::Connect { link: id, host, port });
     }
 
-    /// Connects to the node's address without delay, in place of the present outgoing link.
+    /// Replaces the outgoing link with an immediate new connection to the node's address.
     pub(super) fn redial(&mut self, key: Key) {
         if let Some(link) = self.table[key].outgoing {
             self.close(link);
@@ -238,7 +242,7 @@ impl Cluster {
         }
     }
 
-    /// An incoming link turns out to be from a known node, which therefore knows this one.
+    /// Assigns an incoming link to a known node. The link proves that the peer knows this node.
     pub(super) fn identify_link(&mut self, id: LinkId, key: Key) {
         if let Some(old) = self.table[key].incoming {
             self.close(old);
@@ -248,7 +252,8 @@ impl Cluster {
         self.bus.unidentified.remove(&id);
         let node = &mut self.table[key];
         (node.incoming, node.needs_meet, node.dial_ms) = (Some(id), false, 0);
-        // It may have ignored earlier heartbeats, and it accepts light messages only on a link that it has identified.
+        // The peer may have ignored earlier heartbeats, and accepts light messages only on a link that it has
+        // identified.
         self.ping(key, Vec::new());
         self.schedule(key);
     }
@@ -303,7 +308,7 @@ impl Cluster {
         }
     }
 
-    /// Sends to those of the nodes that have an established link. The message is encoded once for each dialect.
+    /// Sends a message to each of `nodes` that has an established link. It is encoded once per dialect.
     pub(super) fn send(&mut self, nodes: &[Key], body: &Body<'_>) {
         let mut frames: [Option<Bytes>; Dialect::Basalt as usize + 1] = Default::default();
         for &key in nodes {

@@ -1,4 +1,6 @@
-//! The CLUSTER and DEBUG subcommands that concern the node table. A command that fails changes nothing. Error texts are those of Redis and Valkey.
+//! The CLUSTER and DEBUG subcommands that read or change the node table.
+//!
+//! A command that fails changes nothing. Error texts match Redis and Valkey.
 
 use std::net::IpAddr;
 
@@ -48,7 +50,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The commands that answer OK.
+    /// Runs a subcommand whose reply is OK.
     fn change(&mut self, request: &Request<'_>) -> Outcome {
         let args = &request.args;
         match (request.name, args.len()) {
@@ -66,7 +68,7 @@ impl Cluster {
             ("saveconfig", 2) => self.is_unsaved = true,
             ("drop-cluster-packet-filter", 3) => {
                 self.bus.drop_filter = Some(int(args.get(2))?);
-                // Beats rely on links that lose nothing.
+                // Force full heartbeats: short ones assume that the link loses no message.
                 self.changed_in_memory();
             }
             ("close-cluster-link-on-packet-drop", 3) => self.bus.closes_on_drop = int(args.get(2))? != 0,
@@ -107,7 +109,8 @@ impl Cluster {
             None => Err(about("ERR Unknown node ", word)),
             Some(MYSELF) => Err(Error::text("ERR I tried hard but I can't forget myself...")),
             key if key == self.myself().primary() => Err(Error::text("ERR Can't forget my master!")),
-            // Not announced, but left to the next heartbeats: tools send FORGET to each node in turn, and some versions fail it for a node that is gone.
+            // The removal spreads only with the next heartbeats. Tools send FORGET to each node in turn, and some
+            // server versions return an error if the node is already gone.
             Some(key) => {
                 self.forget(key, self.config.cluster_blacklist_ttl);
                 Ok(())
@@ -133,7 +136,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A replica becomes a primary without slots, in a shard of its own.
+    /// Turns this replica into a primary without slots, in a new shard.
     fn leave_shard(&mut self) {
         if self.myself().is_replica() {
             info!("Stopping replication and turning myself into an empty primary");
@@ -240,12 +243,13 @@ impl Cluster {
     }
 }
 
-/// An error that ends with a word of the command.
+/// Returns an error whose text ends with a command argument.
 pub fn about(text: &str, word: &[u8]) -> Error {
     Error::concat(&[text.as_bytes(), clipped(word)])
 }
 
-/// An IP address in its usual spelling, or a host name. Digits and dots alone are a mistyped address.
+/// Parses a host name, or an IP address into its canonical form. A name without letters is rejected as a mistyped
+/// address.
 fn parse_host(word: &[u8]) -> Option<String> {
     let text = str::from_utf8(word).ok()?;
     match text.parse::<IpAddr>() {

@@ -1,14 +1,14 @@
-//! Elections: how a replica asks for the slots of its primary, and how a primary votes.
+//! Failover elections: how a replica requests votes to replace its primary, and how primaries vote.
 //!
 //! Invariants
-//! - a voter votes at most once in an epoch, and only after that is on disk
-//! - a replica is promoted in an epoch only with the votes, cast in that epoch, of a majority of the voters
+//! - A voter votes at most once per epoch, and sends the vote only after saving it to disk.
+//! - A replica is promoted in an epoch only if a majority of the voters voted for it in that epoch.
 //!
-//! Redis waits half a second or more before it asks, so that FAIL and the replicas' offsets get around. Here the replica fetches the offsets, and sends FAIL
-//! ahead of its request on the same link.
+//! Redis waits at least half a second before it requests votes, so that FAIL and the replicas' offsets can spread. A
+//! Basalt replica instead fetches the offsets, and sends FAIL before its request on the same link.
 //!
-//! A primary that has restarted without its data answers like a healthy one. Its replicas rank themselves as after a
-//! failure, and ask for votes as in a forced failover, which Redis and Valkey grant too.
+//! A primary that has restarted without its data still looks healthy. Its replicas rank themselves as after a failure
+//! and request votes as in a forced failover, which Redis and Valkey also grant.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,16 +20,16 @@ use super::table::{Key, MYSELF};
 use super::wire::{self, Body, Dialect, Header, option};
 use super::{Cluster, LinkId};
 
-/// How often a replica that suspects its primary asks the voters that do not report by themselves.
+/// How often a replica that suspects its primary polls the voters that do not push failure reports.
 const POLL_MS: u64 = 100;
-/// How long it waits for the offsets of the other replicas.
+/// How long a replica waits for the offsets of the other replicas.
 const SURVEY_MS: u64 = 200;
-/// The head start of each better replica, and what is added once because Redis does not ask at once.
+/// The election delay per better-ranked replica. `REDIS_DELAY_MS` is added once, because Redis replicas start late.
 const RANK_MS: u64 = 1000;
 const REDIS_DELAY_MS: u64 = 500;
-/// The head start of each other failed shard: elections in the same epoch split the votes.
+/// The election delay per other failed shard that goes first. Elections in the same epoch would split the votes.
 const SHARD_RANK_MS: u64 = 50;
-/// A contested attempt is repeated after one to two times this, doubled with each attempt.
+/// The base delay before a contested attempt is retried. It doubles with each attempt, and jitter adds up to 100%.
 const RETRY_MS: u64 = 100;
 const MAX_DOUBLINGS: u32 = 6;
 const MIN_ATTEMPT_MS: u64 = 2000;
@@ -39,7 +39,7 @@ pub enum Election {
     Polling {
         next_ms: u64,
     },
-    /// The primary has failed, but this replica may not take over by itself.
+    /// The primary has failed, but this replica is not eligible for automatic failover.
     Barred,
     /// Waits for the offsets of the other replicas.
     Surveying {
@@ -55,7 +55,8 @@ pub struct Attempt {
     epoch: u64,
     votes: BTreeSet<NodeId>,
     number: u32,
-    /// Another node uses this epoch or a later one, so votes may have gone elsewhere. Only then is `retry_ms` used: Redis does not vote twice in a row.
+    /// Whether another node uses this epoch or a later one, so the votes may have gone elsewhere. Only a contested
+    /// attempt is retried at `retry_ms`, because Redis does not vote twice in a row.
     is_contested: bool,
     retry_ms: u64,
     expires_ms: u64,
@@ -64,9 +65,9 @@ pub struct Attempt {
 #[derive(Default)]
 pub struct Voter {
     pub last_epoch: u64,
-    /// Votes that wait for the disk: the epoch, by candidate.
+    /// The epoch of each vote that is waiting to be saved, by candidate.
     unsent: BTreeMap<NodeId, u64>,
-    /// By failed primary, the replica that got the vote, and until when no other gets one.
+    /// For each failed primary: the replica that got the vote, and the time until which no other replica gets one.
     commitments: BTreeMap<NodeId, (NodeId, u64)>,
 }
 
@@ -80,7 +81,7 @@ impl Cluster {
         self.has_chosen_primary |= self.is_primary_empty() && !has_slots;
         let is_empty = self.is_primary_empty();
         self.election = match election {
-            // A full sync has flushed the data with which this replica began to ask.
+            // A full sync has flushed the data that this replica had when it requested votes.
             Some(Election::Asking(_)) if self.replication.is_loading && !self.handover.is_ready() => None,
             Some(Election::Asking(attempt)) if self.handover.is_ready() || node.has_failed() || is_empty => {
                 self.count_votes(attempt)
@@ -96,12 +97,14 @@ impl Cluster {
         };
     }
 
-    /// Whether this replica refuses to copy its present primary. The report may be about the primary before it.
+    /// Whether this replica refuses to sync from its current, empty primary. A report about an earlier primary is
+    /// ignored.
     pub(super) fn is_primary_empty(&self) -> bool {
         self.replication.is_primary_empty && !self.has_chosen_primary
     }
 
-    /// Redis sends a vote on the link that it has made, and drops it if it has none yet, as just after this node's start.
+    /// Whether a quorum can deliver its votes. Redis votes on its own outgoing link and drops the vote if that link
+    /// does not exist yet, for example just after this node has started.
     fn can_get_votes(&self) -> bool {
         let can_answer = |key: &Key| self.table[*key].dialect == Dialect::Basalt || self.table[*key].incoming.is_some();
         self.table.voters().filter(can_answer).count() >= self.table.quorum()
@@ -117,7 +120,7 @@ impl Cluster {
         Election::Polling { next_ms }
     }
 
-    /// The steps from the failure of the primary to the request for votes.
+    /// Advances the election from the primary's failure up to the vote request.
     fn prepare(&mut self, primary: Key, election: Option<Election>) -> Election {
         if let Some(obstacle) = self.obstacle() {
             if !matches!(election, Some(Election::Barred)) {
@@ -167,13 +170,14 @@ impl Cluster {
         }
     }
 
-    /// The other replicas that may take over.
+    /// Returns the other replicas that are eligible for failover.
     fn rivals(&self, primary: Key) -> impl Iterator<Item = &Node> {
         let others = self.table[primary].replicas.iter().filter(|key| **key != MYSELF);
         others.map(|key| &self.table[*key]).filter(|node| !node.no_failover && !node.has_failed())
     }
 
-    /// How many replicas are better. With equal offsets Basalt goes first, as it asks sooner, and then the smaller ID.
+    /// Returns the number of better replicas. Ties on the offset go to Basalt, which requests votes sooner, and then to
+    /// the smaller ID.
     fn rank(&self, primary: Key) -> u64 {
         let mine = (self.myself().offset, true, Reverse(self.myself().id));
         self.rivals(primary)
@@ -194,7 +198,7 @@ impl Cluster {
     fn ask_for_votes(&mut self, number: u32) -> Election {
         let epoch = self.next_epoch();
         info!("Starting a failover election for epoch {epoch}.");
-        // Replicas get the request too: from it they learn that the epoch is taken.
+        // Replicas also get the request, so that they learn that the epoch is taken.
         self.send_vote_request(&self.table.peers());
         let pause_ms = RETRY_MS << number.min(MAX_DOUBLINGS);
         let jitter_ms = self.dice.below(pause_ms as usize) as u64;
@@ -205,7 +209,8 @@ impl Cluster {
     }
 
     fn send_vote_request(&mut self, nodes: &[Key]) {
-        // An old verdict, or one from nodes.conf, is not passed on: the others may have seen the primary return.
+        // Do not forward a FAIL state that is old or was loaded from nodes.conf: other nodes may have seen the primary
+        // return.
         let primary = &self.table[self.table.head(MYSELF)];
         if let Health::Failed { since_ms } = primary.health
             && since_ms > self.clock.started_ms
@@ -216,7 +221,7 @@ impl Cluster {
         self.send(nodes, &Body::VoteRequest);
     }
 
-    /// A link has been made anew, so the request may not have reached the node.
+    /// Sends the vote request again after a reconnect, because the first one may have been lost.
     pub(super) fn repeat_vote_request(&mut self, key: Key) {
         if let Some(Election::Asking(attempt)) = &self.election
             && attempt.epoch == self.current_epoch
@@ -251,7 +256,7 @@ impl Cluster {
             attempt.is_contested |= header.current_epoch > attempt.epoch
                 || header.config_epoch == attempt.epoch
                 || (matches!(body, Body::VoteRequest) && header.current_epoch == attempt.epoch)
-                // This replica has asked with an outdated claim.
+                // This replica's request carried an outdated slot claim.
                 || matches!(body, Body::Update { .. });
         }
     }
@@ -287,7 +292,8 @@ impl Cluster {
         }
     }
 
-    /// The primary that the candidate may replace, or why it gets no vote. An outdated claim is answered with UPDATE.
+    /// Returns the primary that the candidate may replace, or the reason for denying the vote. Answers an outdated
+    /// claim with UPDATE.
     fn judge_request(&mut self, link: LinkId, sender: Key, header: &Header) -> Result<NodeId, &'static str> {
         if header.current_epoch < self.current_epoch {
             return Err("its epoch is outdated");
@@ -326,7 +332,7 @@ impl Cluster {
             let Some(node) = self.table.find(&candidate).map(|key| &self.table[key]) else { continue };
             // The request came on the incoming link, so that one is known to work.
             let Some((id, link)) = self.bus.established(node.incoming.or(node.outgoing)) else { continue };
-            // The header's epoch says which election the vote is for, and the current one may have moved on.
+            // The header's epoch identifies the election. The current epoch may have advanced since the vote.
             let header = Header { current_epoch: epoch, ..self.header(&Body::Vote) };
             self.send_frame(id, wire::encode(&header, &Body::Vote, link.dialect));
         }

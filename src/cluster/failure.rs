@@ -1,10 +1,12 @@
-//! Failure detection, and whether the cluster is up.
+//! Failure detection, and the resulting `cluster_state`.
 //!
-//! A node is suspected (PFAIL) when it has been silent for the node timeout, and has failed (FAIL) when a majority of the voters suspect it. Silence counts from
-//! the last sign of life, but a node always gets half the timeout to answer a PING: a stall of this node is not the others' silence.
+//! A node is suspected (PFAIL) when it has been silent for the node timeout, and has failed (FAIL) when a majority of
+//! the voters suspect it. Silence counts from the last message received. A node always gets half the timeout to answer
+//! a PING, so that a local stall is not mistaken for its silence.
 //!
-//! A node in a minority may itself be the one that is cut off. Until shortly after that has ended it keeps its suspicions to itself: links return one by one
-//! after a partition, and old suspicions that met would fail healthy primaries.
+//! A node in a minority may itself be the one that is cut off. It does not report its suspicions until shortly after it
+//! has rejoined: links recover one by one after a partition, and stale suspicions could add up to fail healthy
+//! primaries.
 
 use tracing::{debug, info, warn};
 
@@ -14,16 +16,18 @@ use super::table::{Key, MYSELF};
 use super::wire::{Body, Gossip};
 use crate::slots::SLOTS;
 
-/// In node timeouts: how long a report counts, and how long a primary with slots stays failed so that a replica can take over.
+/// How long a failure report counts, in node timeouts. `FAIL_DURATION` is how long a primary with slots stays failed,
+/// so that a replica can take over.
 const REPORT_VALIDITY: u64 = 2;
 const FAIL_DURATION: u64 = 2;
-/// A primary that was in a minority serves again after the node timeout, within these bounds. Meanwhile it learns whether it has been replaced.
+/// Bounds on the delay, normally one node timeout, before a primary that was in a minority serves again. In that time
+/// it learns whether it has been replaced.
 const MIN_REJOIN_MS: u64 = 500;
 const MAX_REJOIN_MS: u64 = 5000;
-/// After a minority, how long suspects have to answer on a new link.
+/// How long suspected nodes get to answer on a new link after this node leaves a minority.
 const GRACE_MS: u64 = 1500;
 
-/// `cluster_state`, and what it follows from.
+/// `cluster_state` and its inputs.
 #[derive(Default)]
 pub struct State {
     pub is_ok: bool,
@@ -59,7 +63,7 @@ impl Cluster {
         self.fail_on_quorum(key);
     }
 
-    /// A PONG has come on the outgoing link.
+    /// Handles a PONG on the node's outgoing link.
     pub(super) fn answered(&mut self, key: Key) {
         let (now_ms, fail_duration) = (self.now(), FAIL_DURATION * self.node_timeout());
         let node = &mut self.table[key];
@@ -91,7 +95,7 @@ impl Cluster {
         self.fail_on_quorum(key);
     }
 
-    /// Drops the reports that no longer count, and returns the number of the others.
+    /// Drops expired failure reports about the node and returns the number that remain.
     pub(super) fn count_reports(&mut self, key: Key) -> usize {
         let oldest_ms = self.now().saturating_sub(REPORT_VALIDITY * self.node_timeout());
         let mut reports = std::mem::take(&mut self.table[key].reports);
@@ -123,7 +127,7 @@ impl Cluster {
         self.changed();
     }
 
-    /// Lets a primary learn whether it has been replaced before it serves again.
+    /// Stops serving for `delay_ms`, so that a primary can learn whether it has been replaced.
     pub(super) fn stop_serving_for(&mut self, delay_ms: u64) {
         self.state.serves_from_ms = self.state.serves_from_ms.max(self.now() + delay_ms);
         self.has_topology_changed |= std::mem::take(&mut self.state.is_ok);
@@ -186,7 +190,7 @@ impl Cluster {
     fn end_grace(&mut self) {
         self.state.grace_until_ms = None;
         self.table.suspected().clone().into_iter().for_each(|key| self.suspect(key));
-        // A verdict may let an election begin.
+        // A new FAIL state may start an election.
         self.clock.wake_ms = self.now();
     }
 }

@@ -1,8 +1,10 @@
-//! The heartbeats that this node sends, and what they say of other nodes.
+//! Outgoing heartbeats and their gossip about other nodes.
 //!
-//! Redis and Valkey get what they rely on: in every heartbeat a tenth of the table and the nodes that cannot be reached. Between Basalt nodes a change is
-//! pushed once, and three things repair a lost push: the first heartbeat on a link after any change at either end is a full one, a PING asks about the nodes
-//! that its sender cannot reach, and a PONG carries the whole table if the digests of members differ.
+//! Heartbeats to Redis and Valkey carry what those servers rely on: a tenth of the node table, and all unreachable
+//! nodes. Between Basalt nodes a change is pushed once. Three mechanisms repair a lost push:
+//! - The first heartbeat on a link after a change at either end is a full one.
+//! - A PING asks about the nodes that its sender cannot reach.
+//! - A PONG carries the whole table if the membership digests differ.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -14,11 +16,11 @@ use super::{Cluster, LinkId};
 
 /// How many unreachable nodes a PING to a Basalt node asks about.
 const MAX_QUESTIONS: usize = 8;
-/// The voters to which all others report a suspicion at once. One that can be reached is enough.
+/// The number of voters to which all others immediately report a suspicion. One reachable collector is enough.
 const COLLECTORS: usize = 5;
-/// The least number of entries in a heartbeat for Redis.
+/// The minimum number of gossip entries in a heartbeat to Redis.
 const MIN_SAMPLE: usize = 3;
-/// The pause after sending the whole table, for each node in it.
+/// The delay before the whole table is sent again, per node in the table.
 const FULL_GOSSIP_MS_PER_NODE: u64 = 2;
 
 impl Cluster {
@@ -49,7 +51,7 @@ impl Cluster {
         }
     }
 
-    /// The first message on an outgoing link.
+    /// Sends the first message on an outgoing link: MEET or PING.
     pub(super) fn greet(&mut self, key: Key) {
         if !self.table[key].needs_meet {
             self.ping(key, Vec::new());
@@ -89,7 +91,7 @@ impl Cluster {
         Some(id)
     }
 
-    /// A full exchange with one random node.
+    /// Exchanges full heartbeats with one random node.
     pub(super) fn gossip_round(&mut self) {
         let Some(peer) = self.table.rotated(&mut self.dice).find(|key| self.table[*key].is_linked()) else { return };
         let start = self.dice.below(self.table.len()) as Key;
@@ -142,7 +144,7 @@ impl Cluster {
         }
     }
 
-    /// Sends a PONG that nobody has asked for.
+    /// Sends an unsolicited PONG to each of `nodes`.
     pub(super) fn push(&mut self, nodes: Vec<Key>, about: &[Key]) {
         for key in nodes {
             if let Some(link) = self.table[key].outgoing {
@@ -158,7 +160,7 @@ impl Cluster {
             link.revision = Some(self.revision);
         }
         let (peer, is_basalt) = (link.node, link.dialect == Dialect::Basalt);
-        // Until an outgoing link has brought an answer, it is not known whether the peer needs a sample.
+        // Until the peer has answered on the outgoing link, it is unknown whether it needs a gossip sample.
         let is_greeting = peer.is_some_and(|key| self.table[key].outgoing == Some(id) && !self.table[key].is_linked());
         if !is_basalt && !is_greeting {
             let linked =
@@ -170,7 +172,8 @@ impl Cluster {
         about.dedup();
         about.retain(|key| *key != MYSELF && Some(*key) != peer);
         let nodes = about.into_iter().filter_map(|key| self.table.get(key)).filter(|node| node.role != Role::Handshake);
-        // Basalt is still asked for the addresses of suspects that are not reported. Redis would take such an entry for a confirmed address.
+        // Basalt peers are still asked for the addresses of suspects whose PFAIL flag is hidden. Redis would treat such
+        // an entry as a confirmed address.
         let hidden_flags = if self.state.trusts_suspicions() { 0 } else { flag::PFAIL };
         let nodes = nodes.filter(|node| is_basalt || node.flags() & hidden_flags == 0);
         let ttl_s = |until_ms: u64| until_ms.saturating_sub(self.now()) / 1000;
@@ -199,7 +202,7 @@ fn gossip_about(node: &Node, hidden_flags: u16) -> Gossip {
     Gossip {
         id: node.id,
         ping_sent_s: (node.ping_sent_ms.unwrap_or(0) / 1000) as u32,
-        // 0 tells Basalt nodes that the address is not confirmed.
+        // Basalt nodes read 0 as an unconfirmed address.
         pong_received_s: if node.is_linked() { (node.pong_received_ms / 1000) as u32 } else { 0 },
         address: node.address.clone(),
         flags: node.flags() & !hidden_flags,

@@ -1,13 +1,15 @@
-//! Planned changes of the primary: CLUSTER FAILOVER, and the hand-over before a shutdown.
+//! Planned failovers: CLUSTER FAILOVER, and the hand-over before a shutdown.
 //!
-//! No acknowledged write is lost in a manual failover: the primary pauses writes and names its final offset, the replica asks for votes only when it has
-//! that offset in memory and in its append-only file, and the primary stays paused for longer than the replica keeps trying.
+//! A manual failover loses no acknowledged write. The primary pauses writes and reports its final offset. The replica
+//! requests votes only when it has that offset in memory and in its append-only file. The primary stays paused for
+//! longer than the replica keeps trying.
 //!
-//! The replica takes all slots that its primary has at the pause. So the primary first aborts its slot migrations, and
-//! waits for the outcome of any that is in its hand-over.
+//! The replica takes all slots that its primary owns at the pause. The primary therefore first aborts its slot
+//! migrations, and waits for the outcome of any that has reached its hand-over.
 //!
-//! A Redis or Valkey replica cannot be asked over the bus to take over, but does when its primary has failed. A primary
-//! that shuts down therefore resigns: it pauses writes, waits until that replica has them all, and reports itself failed.
+//! A Redis or Valkey replica cannot be asked over the bus to take over, but does so when its primary has failed. A
+//! primary that shuts down therefore resigns: it pauses writes, waits until that replica has them all, and reports
+//! itself failed.
 
 use tracing::{info, warn};
 
@@ -16,27 +18,27 @@ use super::table::{Key, MYSELF};
 use super::wire::{Body, Dialect, Header, option};
 use super::{Action, Cluster, Drain};
 
-/// How much longer than the replica the primary waits, so that the news of a last-moment promotion finds it paused.
+/// How much longer the primary waits than the replica, so that it is still paused when it learns of a late promotion.
 const PAUSE_MARGIN_MS: u64 = 1000;
 /// How often a Redis or Valkey successor is asked for its offset.
 const OFFSET_POLL_MS: u64 = 20;
 
 #[derive(Default)]
 pub struct Handover {
-    /// The manual failover in progress, and when it is given up.
+    /// The manual failover in progress, and its deadline.
     manual: Option<(Manual, u64)>,
     leaving: Option<Leaving>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Manual {
-    /// On the primary.
+    /// The primary's first step. `Pausing` and `Paused` follow.
     Draining(Drain),
     Pausing,
     Paused {
         offset: u64,
     },
-    /// On the replica.
+    /// The replica's first step. `CatchingUp` and `Ready` follow.
     Requested,
     CatchingUp {
         offset: u64,
@@ -70,7 +72,7 @@ impl Handover {
         if let Some((Manual::Paused { offset }, _)) = self.manual { Some(offset) } else { None }
     }
 
-    /// Whether this replica is to ask for votes although its primary has not failed.
+    /// Whether this replica should request votes although its primary has not failed.
     pub fn is_ready(&self) -> bool {
         matches!(self.manual, Some((Manual::Ready { .. } | Manual::Forced, _)))
     }
@@ -87,19 +89,20 @@ impl Cluster {
         self.myself().is_primary() && self.handover.manual.is_some()
     }
 
-    /// Whether a manual failover waits for this replica's append-only file, which is then to be synced at once.
+    /// Whether a manual failover waits for this replica's append-only file, which must then be synced immediately.
     pub fn awaits_disk(&self) -> bool {
         matches!(self.handover.manual, Some((Manual::CatchingUp { .. }, _)))
     }
 
-    /// What a planned failover waits for. [`Event::Drained`](super::Event::Drained) answers.
+    /// Returns the condition that a planned failover waits for. The driver replies with
+    /// [`Event::Drained`](super::Event::Drained).
     pub fn wanted_drain(&self) -> Option<Drain> {
         let Some((Manual::Draining(drain), _)) = self.handover.manual else { return None };
         (!self.has_contestable_import()).then_some(drain)
     }
 
-    /// Whether a hand-over on SIGTERM is safe. It is not if this node has files and its successor has none: the node would
-    /// come back as a replica, and after a stop of the whole cluster its slots would belong to an empty primary.
+    /// Whether a hand-over on SIGTERM is safe. It is not if this node has files and its successor has none: the node
+    /// would come back as a replica, and after a stop of the whole cluster its slots would belong to an empty primary.
     pub fn has_durable_successor(&self) -> bool {
         let Some(key) = self.best_successor().filter(|key| self.is_less_durable(*key)) else { return true };
         warn!(
@@ -113,7 +116,7 @@ impl Cluster {
         self.table[key].profile().is_volatile && !self.myself().profile().is_volatile
     }
 
-    /// On a replica: begins a manual failover at that step.
+    /// Starts a manual failover on this replica at `step`.
     pub(super) fn begin_manual_failover(&mut self, step: Manual) {
         self.election = None;
         self.handover.manual = Some((step, self.now() + self.config.cluster_manual_failover_timeout));
@@ -135,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// Begins the pause in which that replica takes over, or extends it.
+    /// Starts or extends the write pause during which `replica` takes over.
     fn pause_for(&mut self, replica: Key) {
         let drain = if self.table[replica].dialect == Dialect::Basalt { Drain::HandOvers } else { Drain::Removals };
         let step = match self.handover.manual {
@@ -200,7 +203,8 @@ impl Cluster {
         self.handover.manual = Some((next, until_ms));
     }
 
-    /// A primary that has restarted has forgotten its pause, so the offset that it named is no longer final.
+    /// Aborts a manual failover if the primary has restarted. It is not paused any more, so its reported offset is not
+    /// final.
     pub(super) fn on_restart(&mut self, node: Key) {
         if self.myself().primary() == Some(node)
             && matches!(self.handover.manual, Some((Manual::CatchingUp { .. } | Manual::Ready { .. }, _)))

@@ -1,10 +1,11 @@
-//! The claim that ends an atomic migration, until the source has accepted it.
+//! Defends the slot claim that ends an atomic migration, until the source has accepted it.
 //!
-//! The source may take a new epoch at the same moment, as when it imports other slots. Its heartbeats still list the slots that it has handed over, and would
-//! win them back. So for one node timeout, during which the source is certain to be paused, the target answers such a claim with a still greater epoch.
+//! The source may take a new epoch at the same moment, for example when it imports other slots. Its heartbeats still
+//! list the slots that it has handed over, and would win them back. For one node timeout, during which the source is
+//! certain to be paused, the target therefore answers such a claim with an even greater epoch.
 //!
-//! A source that restarts has forgotten its grant. The target does not claim once it has heard from the new process, and
-//! the source does not serve until every primary has answered it or the grant has expired.
+//! A source that restarts has forgotten its grant. The target does not claim the slots once it has received a message
+//! from the new process. The source does not serve until every primary has answered it or the grant has expired.
 
 use tracing::info;
 
@@ -15,7 +16,7 @@ use super::table::{Key, MYSELF};
 use super::{Cluster, Interruption};
 use crate::slots::SlotSet;
 
-/// No two have a slot in common, which bounds their number.
+/// A recently claimed import. No two share a slot, which bounds their number.
 pub struct FreshImport {
     source: NodeId,
     slots: SlotSet,
@@ -30,18 +31,18 @@ impl Cluster {
         if let Some(key) = source {
             let until_ms = self.now() + self.node_timeout();
             self.fresh_imports.push(FreshImport { source: self.table[key].id, slots: slots.clone(), until_ms });
-            // The answer shows whether it has accepted the claim.
+            // The reply shows whether the source has accepted the claim.
             self.ping(key, Vec::new());
         }
     }
 
-    /// The driver passes these to all migration jobs before it lets any of them take a step.
+    /// Takes the pending interruptions. The driver passes them to all migration jobs before any job takes a step.
     pub fn take_interruptions(&mut self) -> impl Iterator<Item = Interruption> + use<> {
         std::mem::take(&mut self.interruptions).into_iter()
     }
 
-    /// Whether a silent node could still act on what this one granted before it restarted: a primary on the hand-over of a
-    /// migration, or its own replica on a manual failover.
+    /// Whether a silent node could still act on a grant from before this node's restart: a primary on the hand-over of
+    /// a migration, or this node's replica on a manual failover.
     pub(super) fn may_have_granted(&mut self) -> bool {
         let is_silent = |(key, node): (Key, &Node)| {
             let may_act = node.is_primary() || node.primary() == Some(MYSELF);
@@ -61,7 +62,8 @@ impl Cluster {
         self.fresh_imports.retain(|import| !import.slots.iter().any(|slot| slots.contains(slot)));
     }
 
-    /// To be called before a claim of that node is weighed. Returns the slots that it cannot have.
+    /// Returns the slots in `claimed` that the node has just handed over and must not win back. Call this before
+    /// applying its claim.
     pub(super) fn contested_imports(&mut self, key: Key, claimed: &Ranges) -> Ranges {
         let (id, now_ms, mut contested) = (self.table[key].id, self.now(), Ranges::default());
         let is_contested = |slot: &u16| {
@@ -76,7 +78,7 @@ impl Cluster {
         contested
     }
 
-    /// Takes an epoch above the source's, unless this node has one.
+    /// Takes an epoch above the source's, unless this node already has one.
     pub(super) fn outbid(&mut self, source: Key) {
         if self.table[source].config_epoch < self.myself().config_epoch {
             return;

@@ -1,14 +1,16 @@
-//! What passes between the state machine and its driver.
+//! The events and actions exchanged between the cluster state machine and its driver.
 //!
-//! Time is in Unix milliseconds from a clock that does not jump. The driver uses these methods of `Cluster`:
+//! Time is in Unix milliseconds from a monotonic clock. The driver uses these methods of `Cluster`:
 //! - `new(&Config, saved: Option<&str>, seed: u64, now_ms) -> Result<Cluster, String>`, `configure(&Config, now_ms)`
 //! - `handle(Event, now_ms)`, `command(&Request, now_ms, &mut Writer) -> Outcome`, `wakes_at() -> u64`
 //! - `take_unsaved() -> bool`, `nodes_conf() -> String`, `take_actions() -> Vec<Action>`
-//! - `take_topology_changed() -> bool`, `topology() -> Topology`, `primary_address() -> Option<PrimaryAddress>`, `reset_stats()`
+//! - `take_topology_changed() -> bool`, `topology() -> Topology`, `primary_address() -> Option<PrimaryAddress>`,
+//!   `reset_stats()`
 //! - `has_chosen_primary() -> bool`, `take_chosen_primary() -> bool`
 //! - for slot migration: `take_interruptions()`, `is_failing_over() -> bool`, `wanted_drain() -> Option<Drain>`
 //!
-//! At the end of each tick the driver first saves, then gives the cores the topology and the role, then carries out the actions.
+//! At the end of each tick the driver saves `nodes.conf`, then sends the topology and role to the shards, then carries
+//! out the actions.
 
 use std::net::IpAddr;
 
@@ -17,7 +19,8 @@ use bytes::Bytes;
 use crate::resp::Args;
 use crate::slots::{CoreEndpoint, SlotSet};
 
-/// A connection of the bus. Outgoing ones are numbered by the machine, incoming ones by the driver; no number is used twice.
+/// Identifies a bus connection. The state machine numbers outgoing links and the driver incoming ones. Numbers are
+/// never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LinkId {
     Outgoing(u64),
@@ -25,55 +28,58 @@ pub enum LinkId {
 }
 
 pub enum Event<'a> {
-    /// The time of `wakes_at` has come.
+    /// The `wakes_at` deadline has passed.
     Woken,
     /// An outgoing link is established, or an incoming one accepted.
     Connected { link: LinkId, own_ip: IpAddr, peer_ip: IpAddr },
-    /// Any part of the link's byte stream.
+    /// The next bytes of the link's stream, not necessarily whole frames.
     Received { link: LinkId, bytes: &'a [u8] },
     /// The link has ended, or could not be established.
     Lost { link: LinkId, reason: Loss },
-    /// Whether the last `nodes_conf` is on disk. A vote is sent only once it is; after a failure the driver tries again.
+    /// Whether the last `nodes_conf` was written to disk. Votes are sent only after that. The driver retries after a
+    /// failure.
     Saved(bool),
-    /// Reported before other events whenever it has changed.
+    /// The new replication state. A change is reported before any other event.
     Replication(ReplicationState),
-    /// Whether a script that holds locks is past `busy-reply-threshold`. The node cannot change its role until that ends.
+    /// Whether a script that holds locks is past `busy-reply-threshold`. The node cannot change its role until that
+    /// ends.
     BusyScript(bool),
-    /// After [`Action::PauseWrites`]: the replication stream ends at this offset.
+    /// The reply to [`Action::PauseWrites`]: the replication stream ends at this offset.
     WritesPaused { offset: u64 },
-    /// A client of this node has published.
+    /// A client of this node has published a message.
     Publish(Publication),
-    /// This node's core endpoints have changed.
+    /// This node's per-shard endpoints (`core-endpoints`) have changed.
     Cores(Vec<CoreEndpoint>),
-    /// The slots in which the node's files had keys; reported once, before any link exists.
+    /// The slots that had keys in the loaded files. Reported once, before any link exists.
     Loaded(&'a SlotSet),
-    /// An atomic migration has brought these slots here: the node takes them under a new epoch.
+    /// An atomic migration has imported these slots. The node claims them under a new epoch.
     ClaimSlots(&'a SlotSet),
     /// An atomic migration of these slots to another node begins.
     Exporting(&'a SlotSet),
-    /// The condition that `wanted_drain` names is met.
+    /// The condition returned by `wanted_drain` is met.
     Drained,
-    /// The process is to end: a primary hands its slots to a replica. Always answered by [`Action::MayLeave`].
+    /// The process is shutting down, so a primary hands its slots to a replica. Always answered by
+    /// [`Action::MayLeave`].
     Leave,
-    /// The shutdown is called off. A failover that has begun goes on.
+    /// The shutdown is cancelled. A failover that has already begun continues.
     Stay,
 }
 
 /// What a primary waits for before it pauses writes for a planned failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drain {
-    /// No migration is in its hand-over. A Basalt successor removes leftover keys by itself.
+    /// No migration is in its hand-over. A Basalt successor finishes key removals itself.
     HandOvers,
     /// All migrations have ended and all keys of other nodes' slots are removed: Redis and Valkey would keep them.
     Removals,
 }
 
-/// News about a node, named by its ID, that makes a migration from or to it unsafe.
+/// An event that makes a migration from or to a node unsafe. Holds the node's ID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interruption {
-    /// One of its replicas has asked for votes, and may take the slots that it has now.
+    /// One of the node's replicas has requested votes, and may take over its current slots.
     Election(String),
-    /// It has restarted, and has forgotten any grant.
+    /// The node has restarted and forgotten any grant.
     Restart(String),
 }
 
@@ -88,16 +94,17 @@ pub enum Loss {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationState {
-    /// Of a primary what it has written; of a replica what it has applied of its present primary's data, 0 before it has any.
+    /// On a primary, the offset written. On a replica, the offset applied from its current primary, or 0 before it has
+    /// any data.
     pub offset: u64,
-    /// Of a replica: when it last heard from its primary. `None` if the link has never been up.
+    /// On a replica: when it last received data from its primary. `None` if the link has never been up.
     pub primary_heard_ms: Option<u64>,
     /// The offset up to which the append-only file is on disk, if there is one.
     pub synced_offset: Option<u64>,
     pub is_loading: bool,
-    /// Of a replica: it does not receive its primary's stream, so `offset` may belong to another history.
+    /// On a replica: the replication link is down, so `offset` may belong to another history.
     pub is_link_down: bool,
-    /// Of a replica: it refuses to copy its primary, which has restarted without its data.
+    /// On a replica: it refuses to sync from its primary, which has restarted without its data.
     pub is_primary_empty: bool,
 }
 
@@ -110,7 +117,7 @@ pub struct Publication {
 
 #[derive(Debug)]
 pub enum Action {
-    /// `host` is an address or a name. The link may be sent to at once.
+    /// Opens a link. `host` is an address or a name. Sends may follow before the link is established.
     Connect {
         link: LinkId,
         host: String,
@@ -120,26 +127,26 @@ pub enum Action {
         link: LinkId,
         bytes: Bytes,
     },
-    /// No event of this link follows.
+    /// Closes a link. The driver reports no further events for it.
     Close {
         link: LinkId,
     },
-    /// For a manual failover. Answered by [`Event::WritesPaused`].
+    /// Pauses writes for a manual failover. Answered by [`Event::WritesPaused`].
     PauseWrites,
-    /// Takes effect after a change of role in the same tick.
+    /// Resumes writes, after any role change of the same tick.
     ResumeWrites,
-    /// These slots belong to another node now: their keys are to be removed.
+    /// Removes the keys of slots that belong to another node.
     DropSlots(SlotSet),
-    /// For this node's subscribers.
+    /// Delivers a message to this node's subscribers.
     Deliver(Publication),
     MayLeave,
 }
 
-/// What decides how nodes are named to a client.
+/// The properties of a client's connection that decide which node addresses it is shown.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Viewer {
     pub uses_tls: bool,
-    /// The address at which it has reached this node.
+    /// The local address of the client's connection.
     pub local_ip: Option<IpAddr>,
 }
 
@@ -149,10 +156,11 @@ pub struct Request<'a> {
     pub name: &'a str,
     pub args: Args<'a>,
     pub viewer: Viewer,
-    /// For SETSLOT whether this node has keys in the slot; for FLUSHSLOTS, REPLICATE and RESET whether it has any.
+    /// For SETSLOT, whether this node has keys in the slot. For FLUSHSLOTS, REPLICATE and RESET, whether it has any
+    /// keys.
     pub has_keys: bool,
-    /// It is part of the replication stream.
+    /// Whether the command came from the replication stream.
     pub from_primary: bool,
-    /// The bytes that wait to be sent on a link.
+    /// Returns the number of bytes queued on a link.
     pub unsent_bytes: &'a dyn Fn(LinkId) -> usize,
 }

@@ -1,7 +1,8 @@
-//! Which nodes belong to the cluster, and where they are: handshakes, gossip, changes of address, the blacklist.
+//! Cluster membership and node addresses: handshakes, gossip, address changes and the blacklist.
 //!
-//! A node enters the table only through MEET or through the gossip of a member, and leaves it only when it is forgotten. It is identified by its ID, never by
-//! its address: whatever answers at an old address, the node keeps its entry and is looked for under its names.
+//! A node enters the table only through MEET or a member's gossip, and leaves it only when it is forgotten. Nodes are
+//! identified by ID, never by address. If another server answers at a node's old address, the node keeps its entry and
+//! is looked up by its host names.
 
 use std::net::IpAddr;
 
@@ -14,7 +15,8 @@ use super::wire::{Address, Gossip, Header, Heartbeat, flag, kind};
 use super::{Cluster, LinkId};
 
 impl Cluster {
-    /// Begins a handshake with the host in `address.ip`, or finds the one in progress. `None` at the limit of nodes or handshakes.
+    /// Starts a handshake with the host in `address.ip`, or finds the one in progress. Returns `None` at the node or
+    /// handshake limit.
     pub(super) fn begin_handshake(&mut self, mut address: Address) -> Option<Key> {
         let name = address.ip.parse::<IpAddr>().is_err().then(|| std::mem::take(&mut address.ip).into_boxed_str());
         let handshakes = || self.table.iter().filter(|(_, node)| node.role == Role::Handshake);
@@ -36,7 +38,8 @@ impl Cluster {
         }
     }
 
-    /// The node has answered. Returns its key, unless it was known already: then the handshake and its link are gone.
+    /// Completes a handshake and returns the node's key. If the node was already known, removes the handshake and its
+    /// link and returns `None`.
     pub(super) fn finish_handshake(&mut self, key: Key, link: LinkId, header: &Header) -> Option<Key> {
         let address = self.address_of_sender(link, header)?;
         if let Some(known) = self.table.find_any(&header.sender) {
@@ -62,11 +65,11 @@ impl Cluster {
         Some(key)
     }
 
-    /// Another node speaks on this node's link.
+    /// Handles a message whose sender is not the node that the link belongs to.
     pub(super) fn wrong_node(&mut self, key: Key, link: LinkId, header: &Header) {
         let is_by_name = self.bus.links.get(&link).is_some_and(|link| link.is_dialled_by_name);
         let node = &mut self.table[key];
-        // Whoever is there now was not asked to join.
+        // Do not invite the server that has taken over the address.
         node.needs_meet = false;
         if node.outgoing == Some(link) && !is_by_name && !node.is_displaced {
             info!("PONG contains mismatching sender ID: {} answers at the address of node {node}", header.sender);
@@ -110,7 +113,7 @@ impl Cluster {
         if node.outgoing == Some(link) {
             return self.set_address(key, address);
         }
-        // An address that a name has led to is better than the source address of the node's own link.
+        // Prefer an address resolved from a host name to the source address of the node's own link.
         let is_by_name = self.bus.established(node.outgoing).is_some_and(|(_, link)| link.is_dialled_by_name);
         if is_by_name && node.is_linked() && header.address.ip.is_empty() {
             address.ip.clone_from(&node.address.ip);
@@ -118,7 +121,7 @@ impl Cluster {
         self.move_node(key, address);
     }
 
-    /// Takes an address that is yet to be tried.
+    /// Sets an unconfirmed address, and reconnects if the bus address has changed.
     fn move_node(&mut self, key: Key, address: Address) {
         let old = &self.table[key].address;
         if *old != address {

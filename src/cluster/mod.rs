@@ -1,14 +1,16 @@
-//! Redis Cluster: the node table, the bus protocol and failover, as a state machine without sockets, files and clock.
+//! Redis Cluster: the node table, the bus protocol and failover, as a state machine without sockets, files or a clock.
 //!
-//! Events go into [`Cluster`] with the time, actions come out, and it says when it is to be woken (`interface.rs`). `README.md` describes the protocol.
+//! [`Cluster`] takes events with the current time, and returns actions and its next deadline (`interface.rs`).
+//! `README.md` describes the protocol.
 //!
-//! Guarantees
-//! - an election has at most one winner for each epoch: a voter votes once in an epoch, and the vote is on disk before it is sent
-//! - of two claims to a slot the one with the greater configuration epoch wins, on every node
-//! - a primary stops serving when it has not heard from a majority of the voters for the node timeout (after a stall of its own, at once)
-//! - a planned failover and the hand-over of a slot migration never overlap on one node
-//! - every step follows from the event that allows it, not from a periodic check
-//! - between Basalt nodes, the cost of a heartbeat that changes nothing does not depend on the number of nodes or slots
+//! Invariants
+//! - An election has at most one winner per epoch: a voter votes once per epoch, and saves the vote before sending it.
+//! - On every node, the slot claim with the greater configuration epoch wins.
+//! - A primary stops serving when a majority of the voters has been silent for the node timeout, and immediately after
+//!   a stall of its own.
+//! - A planned failover and the hand-over of a slot migration never overlap on one node.
+//! - Each step is triggered by the event that enables it, not by polling.
+//! - Between Basalt nodes, the cost of a heartbeat without changes is independent of the number of nodes and slots.
 
 mod bus;
 mod commands;
@@ -45,21 +47,21 @@ use node::{Node, NodeId, OpenSlots, Profile, Role};
 use table::{Key, MYSELF, Table};
 use wire::Address;
 
-/// The period of the work that no event triggers: one heartbeat with gossip, expiry, replica migration.
+/// The interval of periodic work: one gossip heartbeat, blacklist expiry and replica migration.
 const ROUND_MS: u64 = 1000;
-/// A restarted primary serves only after this time, in which it learns whether it has been replaced.
+/// How long a restarted primary waits before serving, to learn whether it has been replaced.
 const START_DELAY_MS: u64 = 2000;
-/// Redis looks for silent nodes ten times a second, so a smaller `cluster-node-timeout` works there as this one does.
+/// The effective minimum of `cluster-node-timeout`. It matches Redis, which checks for silent nodes every 100 ms.
 const MIN_NODE_TIMEOUT_MS: u64 = 100;
 /// About 24 days. Deadlines are multiples of the node timeout, and must not overflow.
 const MAX_NODE_TIMEOUT_MS: u64 = i32::MAX as u64;
 
-/// The node timeout in effect.
+/// Returns the effective node timeout.
 pub fn node_timeout_ms(config: &Config) -> u64 {
     config.cluster_node_timeout.clamp(MIN_NODE_TIMEOUT_MS, MAX_NODE_TIMEOUT_MS)
 }
 
-/// Whether the node has its data again when it is stopped with SIGTERM and started.
+/// Whether the node still has its data after SIGTERM and a restart.
 fn keeps_data_on_sigterm(config: &Config) -> bool {
     let words = &config.shutdown_on_sigterm;
     config.appendonly || words.has("save") || !(words.has("nosave") || config.save.0.is_empty())
@@ -69,19 +71,19 @@ pub struct Cluster {
     config: Config,
     table: Table,
     current_epoch: u64,
-    /// This node's, or on a replica its primary's.
+    /// The slots that this node, or on a replica its primary, is migrating or importing key by key.
     open_slots: OpenSlots,
     fresh_imports: Vec<imports::FreshImport>,
-    /// At most two per node.
+    /// Events that abort migrations and have not been taken by the driver. At most two per node.
     interruptions: BTreeSet<Interruption>,
-    /// The blacklist: nodes that gossip must not bring back, and until when.
+    /// The blacklist: nodes that gossip must not add again, each with its expiry time.
     forgotten: BTreeMap<NodeId, u64>,
     bus: bus::Bus,
     state: failure::State,
     voter: election::Voter,
     election: Option<election::Election>,
     handover: handover::Handover,
-    /// The primary without replicas that this replica may migrate to, and since when it has none.
+    /// The orphaned primary that this replica may migrate to, and when it was first seen without replicas.
     orphan: Option<(NodeId, u64)>,
     replication: ReplicationState,
     has_busy_script: bool,
@@ -98,15 +100,15 @@ pub struct Cluster {
     actions: Vec<Action>,
 }
 
-/// What peers are to be told at the end of the present event.
+/// Changes to push to peers at the end of the current event.
 #[derive(Default)]
 struct News {
-    /// This node has changed in a way that concerns all, or only its replicas.
+    /// Whether this node has changed in a way that concerns all nodes. `for_replicas` concerns only its replicas.
     for_all: bool,
     for_replicas: bool,
-    /// Nodes that have joined through this one.
+    /// Nodes that have joined the cluster through this node.
     joined: Vec<Key>,
-    /// Nodes that this one has begun or ceased to suspect.
+    /// Nodes that this node has started or stopped suspecting.
     health: BTreeSet<Key>,
 }
 
@@ -114,12 +116,12 @@ struct Clock {
     now_ms: u64,
     started_ms: u64,
     round_ms: u64,
-    /// The earliest time that anything but a node's timer waits for.
+    /// The earliest deadline other than the per-node timers.
     wake_ms: u64,
 }
 
 impl Clock {
-    /// Whether that time has come; if not, the machine is woken then.
+    /// Returns whether `at_ms` has been reached. If not, schedules a wake-up for that time.
     fn is_due(&mut self, at_ms: u64) -> bool {
         if at_ms > self.now_ms {
             self.wake_ms = self.wake_ms.min(at_ms);
@@ -129,7 +131,8 @@ impl Clock {
 }
 
 impl Cluster {
-    /// `saved` is the text of nodes.conf; the error says what is wrong with it. `seed` must be random: a new node's ID comes from it.
+    /// Creates the state machine from `saved`, the text of nodes.conf, or explains why that text is invalid. `seed`
+    /// must be random, because a new node's ID is derived from it.
     pub fn new(config: &Config, saved: Option<&str>, seed: u64, now_ms: u64) -> Result<Cluster, String> {
         let mut dice = Dice::new(seed);
         let mut myself = Node::new(NodeId::random(&mut dice), Role::Primary, Address::default(), now_ms);
@@ -232,7 +235,7 @@ impl Cluster {
                 }
             }
             Event::Loaded(slots) => {
-                // The bus begins only now, however long the load has taken.
+                // The bus starts only after the load, so the start delay counts from here.
                 if self.state.serves_from_ms != 0 {
                     self.stop_serving_for(START_DELAY_MS);
                 }
@@ -247,7 +250,8 @@ impl Cluster {
         self.settle();
     }
 
-    /// A primary that has been suspended for about the node timeout may have been replaced, like one that has restarted.
+    /// Sets the current time. A primary that was suspended for about the node timeout stops serving briefly, because it
+    /// may have been replaced.
     fn advance_clock(&mut self, now_ms: u64) {
         let late_ms = now_ms.saturating_sub(self.wakes_at().max(self.now()));
         self.clock.now_ms = now_ms;
@@ -269,7 +273,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the steps that an event or a command has made possible. Each of them names again the time that it waits for.
+    /// Takes all steps that an event or a command has enabled. Each step registers its next deadline again.
     fn settle(&mut self) {
         self.clock.wake_ms = self.clock.round_ms;
         self.advance_handover();
@@ -279,7 +283,7 @@ impl Cluster {
         self.advance_leaving();
     }
 
-    /// When to send [`Event::Woken`].
+    /// Returns the time at which the driver must send [`Event::Woken`].
     pub fn wakes_at(&self) -> u64 {
         self.clock.wake_ms.min(self.bus.next_timer_ms())
     }
@@ -288,7 +292,7 @@ impl Cluster {
         take(&mut self.actions)
     }
 
-    /// Whether [`Cluster::nodes_conf`] is to be saved. [`Event::Saved`] answers.
+    /// Whether [`Cluster::nodes_conf`] must be saved. The driver replies with [`Event::Saved`].
     pub fn take_unsaved(&mut self) -> bool {
         take(&mut self.is_unsaved)
     }
@@ -298,7 +302,7 @@ impl Cluster {
         take(&mut self.has_topology_changed)
     }
 
-    /// Where this node is to replicate from.
+    /// Returns the address to replicate from, if this node is a replica.
     pub fn primary_address(&self) -> Option<PrimaryAddress> {
         self.primary_endpoint().map(|(host, port)| PrimaryAddress { host: host.to_owned(), port })
     }
@@ -308,14 +312,14 @@ impl Cluster {
         self.primary_endpoint() == address.map(|address| (address.host.as_str(), address.port))
     }
 
-    /// Whether this node is to copy its primary even if that is empty: it has changed its role or its primary, or a
-    /// command has named the primary again. A new address of the same primary does not count, nor does a manual
-    /// failover in which this node steps down.
+    /// Whether this node must sync from its primary even if that primary is empty. That is the case after it has
+    /// changed its role or its primary, or after CLUSTER REPLICATE has named the primary again. A new address of the
+    /// same primary does not count, nor does a manual failover in which this node steps down.
     pub fn has_chosen_primary(&self) -> bool {
         self.has_chosen_primary
     }
 
-    /// Like [`Self::has_chosen_primary`], and resets it. Called once replication follows that primary.
+    /// Returns and resets [`Self::has_chosen_primary`]. Called once replication follows the chosen primary.
     pub fn take_chosen_primary(&mut self) -> bool {
         self.replication.is_primary_empty &= !self.has_chosen_primary;
         take(&mut self.has_chosen_primary)
@@ -342,20 +346,20 @@ impl Cluster {
         node_timeout_ms(&self.config)
     }
 
-    /// Notes a change that nodes.conf does not record.
+    /// Records a change that is not stored in nodes.conf.
     fn changed_in_memory(&mut self) {
         self.revision = self.revision.wrapping_add(1);
         self.has_topology_changed = true;
         self.state.is_current = false;
     }
 
-    /// Notes a change of the table.
+    /// Records a change that must be saved to nodes.conf.
     fn changed(&mut self) {
         self.is_unsaved = true;
         self.changed_in_memory();
     }
 
-    /// Notes a change that all peers are to hear of at once.
+    /// Records a change that must be saved and pushed to all peers immediately.
     fn announce(&mut self) {
         self.news.for_all = true;
         self.changed();

@@ -1,4 +1,6 @@
-//! What is known of one node. A simulation holds a million of these, so what most nodes lack is boxed.
+//! One entry of the cluster's node table.
+//!
+//! A simulation holds a million entries, so rarely used fields are boxed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,7 +37,7 @@ impl NodeId {
         xxhash_rust::xxh3::xxh3_64(&self.0)
     }
 
-    /// The ID under which clients see a core of this node; all nodes compute the same.
+    /// Returns the ID under which clients see one of this node's per-shard endpoints. All nodes compute the same ID.
     pub fn of_core(self, core: usize) -> NodeId {
         if core == 0 { self } else { NodeId::random(&mut Dice::new(self.digest() ^ core as u64)) }
     }
@@ -53,14 +55,14 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A name from outside, cut to the limit, with `_` for each byte that could break a line of nodes.conf or of the log.
+/// Truncates an untrusted name and replaces with `_` each byte that could break a line of nodes.conf or the log.
 pub fn clean_name(text: &[u8]) -> String {
     let clean =
         |&byte: &u8| if byte.is_ascii_alphanumeric() || b"-._:/".contains(&byte) { char::from(byte) } else { '_' };
     text.iter().take(MAX_NAME_BYTES).map(clean).collect()
 }
 
-/// What a node announces besides its address. Empty or 0 means not announced.
+/// The attributes that a node announces besides its address. Empty or 0 means not announced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Profile {
     pub hostname: String,
@@ -71,7 +73,7 @@ pub struct Profile {
     pub client_tls_port: u16,
     pub zone: String,
     pub cores: Vec<CoreEndpoint>,
-    /// It saves nothing when it stops. Only Basalt nodes announce this.
+    /// Whether the node saves no data when it stops. Only Basalt nodes announce this.
     pub is_volatile: bool,
 }
 
@@ -83,15 +85,15 @@ pub enum Direction {
     Importing,
 }
 
-/// The slots that move key by key, each with the node at the other end.
+/// The slots being migrated key by key, each with its direction and the node at the other end.
 pub type OpenSlots = BTreeMap<u16, (Direction, NodeId)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The node has not answered yet, and its ID is made up.
+    /// The node has not answered yet, and has a random placeholder ID.
     Handshake,
     Primary,
-    /// With its primary, if that is known.
+    /// Holds the replica's primary, if known.
     Replica(Option<Key>),
 }
 
@@ -100,7 +102,7 @@ pub enum Health {
     Ok,
     /// PFAIL: this node cannot reach it.
     Suspected,
-    /// FAIL: a majority of the voters could not.
+    /// FAIL: a majority of the voters could not reach it.
     Failed {
         since_ms: u64,
     },
@@ -110,43 +112,43 @@ pub struct Node {
     pub id: NodeId,
     pub shard: NodeId,
     pub config_epoch: u64,
-    /// These four are changed only through the table, which keeps its indexes in step.
+    /// Change `role`, `replicas`, `slots` and `health` only through the table, which maintains indexes on them.
     pub role: Role,
     pub replicas: Vec<Key>,
     pub slots: Ranges,
     pub health: Health,
 
     pub address: Address,
-    /// Another node has answered at the address (`noaddr`). The address is still tried, and so are the names.
+    /// Whether another node has answered at this address (`noaddr`). The address and the host names are still tried.
     pub is_displaced: bool,
-    /// The host name that CLUSTER MEET was given.
+    /// The host name passed to CLUSTER MEET.
     pub met_as: Option<Box<str>>,
     profile: Option<Box<Profile>>,
     pub dialect: Dialect,
-    /// Of its newest heartbeat.
+    /// The mark in the node's newest heartbeat.
     pub mark: Option<Mark>,
     pub offset: u64,
     pub no_failover: bool,
-    /// It is meant to have replicas, so one may migrate to it.
+    /// Whether the node should have replicas, which makes it a target for replica migration.
     pub wants_replicas: bool,
 
     pub outgoing: Option<LinkId>,
     pub incoming: Option<LinkId>,
-    /// It is greeted with MEET until it shows that it knows this node, by connecting.
+    /// Whether to greet the node with MEET. Cleared when it connects, which shows that it knows this node.
     pub needs_meet: bool,
-    /// Attempts to connect since its last answer, and the earliest time for the next.
+    /// Connection attempts since the node's last answer. `dial_ms` is the earliest time for the next attempt.
     pub dials: u32,
     pub dial_ms: u64,
-    /// Its last sign of life, or else when it was added.
+    /// When data last arrived from the node, or when it was added.
     pub heard_ms: u64,
-    /// The oldest PING or attempt to connect that is unanswered.
+    /// The time of the oldest unanswered PING or connection attempt.
     pub ping_sent_ms: Option<u64>,
-    /// 0 before its first answer.
+    /// The time of the last PONG, or 0 before the first.
     pub pong_received_ms: u64,
     pub refused_since_ms: Option<u64>,
-    /// The voters that cannot reach it, and when they said so.
+    /// Failure reports: the voters that cannot reach the node, and when each reported it.
     pub reports: BTreeMap<Key, u64>,
-    /// The time of its valid entry in the timer heap.
+    /// The deadline of the node's current entry in the timer heap. Other entries are stale.
     pub timer_ms: u64,
 }
 
@@ -154,7 +156,7 @@ impl Node {
     pub fn new(id: NodeId, role: Role, address: Address, now_ms: u64) -> Node {
         Node {
             id,
-            // Redis 7.0 has no shard IDs. This way all nodes make up the same one.
+            // Redis 7.0 has no shard IDs. Using the node ID gives the same default on all nodes.
             shard: id,
             config_epoch: 0,
             role,
@@ -188,7 +190,7 @@ impl Node {
         self.profile.as_deref().unwrap_or(&EMPTY_PROFILE)
     }
 
-    /// Whether that is a change.
+    /// Replaces the profile. Returns whether it has changed.
     pub fn set_profile(&mut self, profile: &Profile) -> bool {
         let differs = self.profile() != profile;
         if differs {
@@ -212,7 +214,7 @@ impl Node {
         }
     }
 
-    /// Primaries with slots decide failures and elections.
+    /// Whether the node is a primary with slots. Only those decide failures and elections.
     pub fn is_voter(&self) -> bool {
         !self.slots.is_empty()
     }
@@ -225,12 +227,12 @@ impl Node {
         matches!(self.health, Health::Failed { .. })
     }
 
-    /// Whether it has answered on the present outgoing link.
+    /// Whether the node has answered on the current outgoing link.
     pub fn is_linked(&self) -> bool {
         self.outgoing.is_some() && self.dials == 0
     }
 
-    /// Where to look for it: its address, then its names.
+    /// Returns the hosts to try when connecting: the IP address, then the host names.
     pub fn hosts(&self) -> impl Iterator<Item = &str> + Clone {
         [&self.address.ip, &self.profile().hostname, self.met_as.as_deref().unwrap_or_default()]
             .into_iter()
@@ -253,7 +255,7 @@ impl Node {
     }
 }
 
-/// As the log names it.
+/// Formats the node for the log.
 impl fmt::Display for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.profile().human_name.as_str() {

@@ -1,7 +1,8 @@
-//! nodes.conf, whose lines are also those of CLUSTER NODES.
+//! Reads and writes nodes.conf, whose line format is shared with CLUSTER NODES.
 //!
-//! The files of Redis 7 and 8 and of Valkey are read. What is written, all of them can read: they reject auxiliary fields that they do not know, so only those
-//! of Redis 7.2 are used, and the names given to CLUSTER MEET go into the `vars` line, where unknown entries are skipped.
+//! Files of Redis 7, Redis 8 and Valkey can be read, and those servers can read Basalt's files. They reject unknown
+//! auxiliary fields, so only the fields of Redis 7.2 are written. Host names passed to CLUSTER MEET go into the `vars`
+//! line, where unknown entries are skipped.
 
 use super::Cluster;
 use super::limits::MAX_EPOCH;
@@ -11,7 +12,7 @@ use super::wire::{Address, flag};
 use crate::config::BUS_PORT_OFFSET;
 use crate::slots::SLOTS;
 
-/// Followed by a node's ID, the variable that holds its name.
+/// The prefix of the variable that holds a node's CLUSTER MEET name. The node ID follows.
 const MET_AS: &str = "metAs-";
 
 const FLAG_NAMES: [(u16, &str); 8] = [
@@ -25,7 +26,7 @@ const FLAG_NAMES: [(u16, &str); 8] = [
     (flag::NO_FAILOVER, "nofailover"),
 ];
 
-/// What a line says that refers to other lines.
+/// The parts of a line that can be resolved only after all nodes are loaded.
 struct Relations<'a> {
     flags: u16,
     primary: Option<NodeId>,
@@ -130,7 +131,7 @@ impl Cluster {
         Some((node, Relations { flags, primary, slots: slots.to_vec() }))
     }
 
-    /// `ip:port[@bus-port][,hostname[,field=value]...]`
+    /// Parses `ip:port[@bus-port][,hostname[,field=value]...]`.
     fn parse_address(&self, text: &str, node: &mut Node) -> Option<()> {
         let mut parts = text.split(',');
         let (ip, ports) = parts.next()?.rsplit_once(':')?;

@@ -1,6 +1,7 @@
-//! Who owns which slots and who replicates whom: claims, configuration epochs, and this node's changes of role.
+//! Slot ownership and replication roles: slot claims, configuration epochs and this node's role changes.
 //!
-//! Apart from commands, a slot changes its owner only for a claim with a greater configuration epoch, or when the owner has given it up.
+//! Apart from commands, a slot changes its owner only through a claim with a greater configuration epoch, or after the
+//! owner has given it up.
 
 use tracing::{info, warn};
 
@@ -13,7 +14,8 @@ use super::wire::{Body, Dialect, Header, Heartbeat};
 use super::{Action, Cluster, LinkId};
 use crate::slots::SlotSet;
 
-/// How long a primary has no replica before one migrates to it. After a failover, the other replicas of the shard need a moment to follow.
+/// How long a primary must be without replicas before one migrates to it. After a failover, the shard's other replicas
+/// need a moment to follow the new primary.
 const ORPHAN_MS: u64 = 5000;
 
 impl Cluster {
@@ -21,7 +23,8 @@ impl Cluster {
         if let Some(primary) = &header.primary {
             return self.learn_replica(sender, self.table.find(primary), header);
         }
-        // A replica that turns into a primary without slots has been reset, unless it names the same shard. One with slots is judged by its old shard.
+        // A replica that becomes a primary without slots has been reset, unless it names the same shard. A claim with
+        // slots is evaluated against the sender's old shard.
         if header.slots.is_empty() {
             self.learn_shard(sender, heartbeat.shard.or(self.table[sender].is_replica().then_some(header.sender)));
         }
@@ -68,7 +71,8 @@ impl Cluster {
             if let Some(primary) = primary {
                 info!("Node {} is now a replica of node {}", self.table[sender], self.table[primary]);
             }
-            // The header repeats the new primary's claim. Waiting for the claim itself would leave the slots without an owner for a moment.
+            // The header repeats the new primary's claim. Waiting for the claim itself would leave the slots without an
+            // owner for a moment.
             if let Some(heir) = primary.filter(|key| *key != MYSELF && self.table[sender].is_voter()) {
                 if is_my_primary {
                     self.follow_as_sub_replica(heir);
@@ -97,8 +101,8 @@ impl Cluster {
         self.follow(primary);
     }
 
-    /// This node and its primary replicate each other: one has crashed before its promotion was saved. The one to which the other ascribes the greater epoch
-    /// becomes the primary.
+    /// Resolves a cycle in which this node and its primary replicate each other, because one crashed before its
+    /// promotion was saved. The node to which the other attributes the greater epoch becomes the primary.
     fn resolve_cycle(&mut self, primary: Key, header: &Header) {
         let other = &self.table[primary];
         if (header.config_epoch, self.myself().id) > (other.config_epoch, other.id) {
@@ -114,7 +118,7 @@ impl Cluster {
         }
     }
 
-    /// The node is a primary that claims exactly these slots in this epoch.
+    /// Applies a node's claim to be the primary of exactly these slots in this epoch.
     fn take_claim(&mut self, key: Key, epoch: u64, slots: &Ranges) {
         let was_replica = self.table[key].is_replica();
         if was_replica {
@@ -136,7 +140,8 @@ impl Cluster {
             if self.myself().is_primary() {
                 info!("Slots{lost} now belong to node {}: deleting their keys", self.table[key]);
                 self.actions.push(Action::DropSlots(lost.iter().collect()));
-                // A replica that took over without this news would claim the slots under a greater epoch.
+                // Notify the replicas. One that took over without this update would claim the slots under a greater
+                // epoch.
                 let replicas = self.myself().replicas.iter();
                 let links: Vec<LinkId> = replicas.filter_map(|replica| self.table[*replica].outgoing).collect();
                 links.into_iter().for_each(|link| self.send_update(link, key));
@@ -150,7 +155,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the slots that were taken from this node or its primary.
+    /// Assigns the claimed slots to the node. Returns those that this node or its primary has lost.
     fn transfer_slots(&mut self, key: Key, epoch: u64, slots: &Ranges) -> Ranges {
         let mut lost = Ranges::default();
         if self.table[key].slots == *slots && self.table.unclaimed.is_empty() {
@@ -180,7 +185,7 @@ impl Cluster {
         for slot in self.table[key].slots.without(slots).without(&self.table.unclaimed).iter() {
             self.table.unclaimed.insert(slot);
         }
-        // A new primary in a cluster that uses replicas is meant to have one too.
+        // In a cluster that uses replicas, a new primary should get one too.
         if !was_voter && self.table[key].is_voter() && self.table.iter().any(|(_, node)| !node.replicas.is_empty()) {
             self.table[key].wants_replicas = true;
         }
@@ -191,7 +196,8 @@ impl Cluster {
         self.table[key].shard == self.myself().shard
     }
 
-    /// Slots of this node or its primary have gone to `heir`. If they were the last, this node goes with them.
+    /// Handles the loss of slots of this node or its primary to `heir`. If they were the last, this node may become a
+    /// replica of `heir`.
     pub(super) fn shard_lost_slots(&mut self, heir: Key) {
         if self.table[self.table.head(MYSELF)].is_voter() {
             return;
@@ -204,20 +210,21 @@ impl Cluster {
         }
     }
 
-    /// After a failover at the other end of an open slot, the move goes on with the new primary.
+    /// After a failover at the other end of an open slot, continues the migration with the new primary.
     fn redirect_open_slots(&mut self, primary: Key) {
         let new = &self.table[primary];
         for (slot, (_, other)) in &mut self.open_slots {
             let Some(old) = self.table.find(other).map(|key| &self.table[key]) else { continue };
             if old.shard == new.shard && (old.is_replica() || old.config_epoch < new.config_epoch) {
-                info!("Failover at the other end of the migration of slot {slot}: it goes on with node {new}");
+                info!("Failover at the other end of the migration of slot {slot}: continuing with node {new}");
                 *other = new.id;
                 self.news.for_replicas = true;
             }
         }
     }
 
-    /// The source has been told that a move is complete and this node has not. Unless it takes the slot, nobody serves it.
+    /// Claims importing slots that the source has already given up. That happens if only the source has received
+    /// SETSLOT NODE, and would leave the slots unserved.
     fn finish_released_imports(&mut self, source: Key) {
         if self.table.unclaimed.is_empty() || self.open_slots.is_empty() {
             return;
@@ -233,7 +240,8 @@ impl Cluster {
         }
     }
 
-    /// Sends UPDATE if the header claims for `claimant` a slot that has an owner with a greater epoch. Returns whether it does.
+    /// Sends UPDATE if the header assigns `claimant` a slot whose owner has a greater epoch. Returns whether it was
+    /// sent.
     pub(super) fn correct_claim(&mut self, link: LinkId, claimant: Key, header: &Header) -> bool {
         let foreign = header.slots.without(&self.table[claimant].slots);
         let mut owners = foreign.iter().filter_map(|slot| self.table.claimant(slot));
@@ -250,7 +258,7 @@ impl Cluster {
         self.send_on(link, &Body::Update { node: node.id, epoch: node.config_epoch, slots });
     }
 
-    /// Of two primaries with the same epoch, the one with the smaller ID takes a new one.
+    /// Resolves an epoch collision between two primaries: the one with the smaller ID takes a new epoch.
     fn resolve_collision(&mut self, sender: Key, epoch: u64) {
         let myself = self.myself();
         if myself.is_primary() && myself.config_epoch == epoch && myself.id < self.table[sender].id && epoch < MAX_EPOCH
@@ -279,7 +287,7 @@ impl Cluster {
         is_needed
     }
 
-    /// Takes the slots, always under a new epoch. A replica cannot.
+    /// Claims the slots under a new epoch. Does nothing on a replica.
     pub(super) fn claim_slots(&mut self, slots: &SlotSet) {
         if self.myself().is_primary() {
             self.table[MYSELF].config_epoch = self.next_epoch();
@@ -296,7 +304,8 @@ impl Cluster {
         self.announce();
     }
 
-    /// At the start, a primary takes the unassigned slots in which it has keys, and drops the keys of other nodes' slots.
+    /// After loading its data, a primary claims the unassigned slots in which it has keys, and deletes the keys of
+    /// other nodes' slots.
     pub(super) fn reconcile_with_data(&mut self, with_keys: &SlotSet) {
         if !self.myself().is_primary() {
             return;
@@ -317,7 +326,7 @@ impl Cluster {
 
     /// Makes this node a replica.
     pub(super) fn follow(&mut self, primary: Key) {
-        // Redis does not tell its replicas when a slot is closed.
+        // Redis does not notify its replicas when a slot is closed.
         if !self.is_in_my_shard(primary) || self.table[primary].dialect < Dialect::Valkey {
             self.open_slots.clear();
         }
@@ -334,7 +343,8 @@ impl Cluster {
     }
 
     pub(super) fn change_role(&mut self, role: Role) {
-        // The successor in a manual failover had all of this node's data. If it is empty now, it has lost them.
+        // The successor in a manual failover had all of this node's data. If it turns out empty, it has lost that data
+        // and must not be copied.
         let is_hand_over = self.handover.paused_offset().is_some()
             && matches!(role, Role::Replica(Some(key)) if self.is_in_my_shard(key));
         self.has_chosen_primary |= self.myself().role != role && !is_hand_over;
@@ -357,7 +367,8 @@ impl Cluster {
         }
     }
 
-    /// A primary without working replicas, if this node is the one to go there: of the replicas of the best-provided primaries, that with the smallest ID.
+    /// Returns a primary without working replicas, if this node should migrate to it. The candidate is the replica with
+    /// the smallest ID among those whose primaries have the most replicas.
     fn orphan_for_me(&self) -> Option<Key> {
         let table = &self.table;
         let count = |primary: &Node| primary.replicas.iter().filter(|key| !table[**key].has_failed()).count();

@@ -1,6 +1,7 @@
 //! A set of slots as a list of ranges: a few bytes for the usual node, where a bitmap takes 2 KB.
 //!
-//! Invariant: the ranges are sorted, lie below [`SLOTS`], and neither overlap nor touch. Equal sets are therefore equal lists.
+//! Invariant: the ranges are sorted, lie below [`SLOTS`], and neither overlap nor touch. Equal sets are therefore equal
+//! lists.
 
 use crate::slots::SLOTS;
 
@@ -10,7 +11,7 @@ pub const BITMAP_BYTES: usize = SLOTS as usize / 8;
 pub struct Ranges(Vec<(u16, u16)>);
 
 impl Ranges {
-    /// `None` unless the pairs of first and last slot satisfy the invariant.
+    /// Returns `None` unless the pairs of first and last slot satisfy the invariant.
     pub fn checked(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
         let is_valid = pairs.iter().all(|&(first, last)| first <= last && last < SLOTS)
             && pairs.windows(2).all(|two| two[0].1 + 1 < two[1].0);
@@ -53,7 +54,7 @@ impl Ranges {
         bitmap
     }
 
-    /// The first and the last slot of each range.
+    /// Returns the first and last slot of each range.
     pub fn pairs(&self) -> &[(u16, u16)] {
         &self.0
     }
@@ -70,7 +71,7 @@ impl Ranges {
         self.0.iter().map(|(first, last)| usize::from(last - first) + 1).sum()
     }
 
-    /// The position of the range with that slot, or else of the first range after it.
+    /// Returns the index of the range that contains `slot`, or else of the first range after it.
     fn search(&self, slot: u16) -> Result<usize, usize> {
         let at = self.0.partition_point(|range| range.1 < slot);
         if self.0.get(at).is_some_and(|range| range.0 <= slot) { Ok(at) } else { Err(at) }
@@ -112,7 +113,7 @@ impl Ranges {
         Ranges(cut.filter(|range| !range.is_empty()).map(|range| (range.start, range.end - 1)).collect())
     }
 
-    /// The slots that are not in `other`. The cost depends on the number of ranges, not of slots.
+    /// Returns the slots that are not in `other`. The cost depends on the number of ranges, not of slots.
     pub fn without(&self, other: &Ranges) -> Ranges {
         let mut rest = Vec::new();
         for &(mut first, last) in &self.0 {
@@ -131,7 +132,7 @@ impl Ranges {
     }
 }
 
-/// As at the end of a line of CLUSTER NODES: each range after a space.
+/// Formats the ranges as in CLUSTER NODES, each preceded by a space.
 impl std::fmt::Display for Ranges {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.iter().try_for_each(

@@ -1,6 +1,6 @@
-//! From the bytes of a link to the part of the machine that a message concerns.
+//! Splits incoming bus bytes into messages and dispatches them.
 //!
-//! A sender that is not in the table gets an answer to PING and can introduce itself with MEET; nothing else that it says counts.
+//! An unknown sender gets an answer to PING and can introduce itself with MEET. Its other messages are ignored.
 
 use bytes::Bytes;
 use tracing::{debug, warn};
@@ -52,7 +52,7 @@ impl Cluster {
         self.close(link);
     }
 
-    /// The node that has shown its ID on the link.
+    /// Returns the node that has identified itself on the link.
     fn sender_on(&self, link: LinkId) -> Option<Key> {
         let key = self.bus.links.get(&link)?.node?;
         (matches!(link, LinkId::Incoming(_)) || self.table[key].is_linked()).then_some(key)
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     fn on_beat(&mut self, link: LinkId, kind: u16, offset: u64) {
-        // On a new link the peer will say who it is.
+        // Close the link. The peer identifies itself on a new one.
         let Some(sender) = self.sender_on(link) else { return self.close(link) };
         self.heard(sender);
         self.table[sender].offset = offset;
@@ -162,7 +162,7 @@ impl Cluster {
         self.pong(link, Vec::new());
     }
 
-    /// Whether the peer understands more than was assumed.
+    /// Records the link's dialect. Returns whether it is newer than was assumed.
     fn learn_dialect(&mut self, link: LinkId, dialect: Dialect) -> bool {
         self.bus.links.get_mut(&link).is_some_and(|link| std::mem::replace(&mut link.dialect, dialect) < dialect)
     }
@@ -183,7 +183,8 @@ impl Cluster {
         if !self.is_overtaken(sender, header) {
             self.table[sender].mark = header.mark;
             self.learn_address(sender, link, header);
-            // The first heartbeat on a link may lack extensions, as the sender does not know yet what this node understands.
+            // The first heartbeat on a link may lack extensions, because the sender does not know this node's dialect
+            // yet.
             let is_complete = match dialect {
                 Dialect::Redis70 => true,
                 Dialect::Redis72 | Dialect::Valkey => heartbeat.shard.is_some(),
@@ -221,7 +222,7 @@ impl Cluster {
                 known.incarnation == mark.incarnation && (mark.revision.wrapping_sub(known.revision) as i32) < 0
             }
             (None, Some(_)) => false,
-            // Without a mark only the harmful case can be told: a promoted replica seems to be a replica again.
+            // Without a mark only the harmful case can be detected: a promoted replica appears to be a replica again.
             (_, None) => {
                 let primary = header.primary.and_then(|id| self.table.find(&id));
                 node.is_voter()

@@ -116,7 +116,7 @@ impl Cluster {
     }
 }
 
-/// The slots or ranges in the arguments. `objection` says what is wrong with a slot.
+/// Parses the slots or ranges in the arguments. `objection` returns the reason why a slot is not allowed.
 fn listed_slots(request: &Request<'_>, objection: impl Fn(u16) -> Option<&'static str>) -> Result<Ranges, Error> {
     let width = if request.name.ends_with("range") { 2 } else { 1 };
     if !request.args.len().is_multiple_of(width) {
@@ -139,7 +139,8 @@ fn listed_slots(request: &Request<'_>, objection: impl Fn(u16) -> Option<&'stati
     Ok(slots)
 }
 
-/// Valkey's `TIMEOUT ms` bounds its wait for the replicas. Here they are told over the bus and not waited for, so the option is only checked.
+/// Validates Valkey's `TIMEOUT ms` option, which limits its wait for the replicas. Basalt notifies replicas over the
+/// bus without waiting, so the value is unused.
 fn check_timeout(args: &Args<'_>, at: usize) -> Outcome {
     if args.len() <= at {
         return Ok(());

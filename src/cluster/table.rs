@@ -1,11 +1,11 @@
 //! The node table: the known nodes, their roles, and the owner of each slot.
 //!
 //! Invariants
-//! - [`MYSELF`] is always present, and every key that the table holds names a node in it
-//! - a slot is in the `slots` of its owner and of no other node; only primaries own slots
-//! - a node is in the `replicas` of its primary and of no other node
+//! - [`MYSELF`] is always present, and every key stored in the table refers to a node in it.
+//! - A slot is in the `slots` of its owner and of no other node. Only primaries own slots.
+//! - A node is in the `replicas` of its primary and of no other node.
 //!
-//! Knows nothing of links and messages.
+//! Knows nothing about links or messages.
 
 use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
@@ -19,7 +19,7 @@ use super::ranges::Ranges;
 use crate::slots::SLOTS;
 use crate::types::dice::Dice;
 
-/// Names a node until it is removed; then it may be used again.
+/// A node's index in the table. It may be reused after the node is removed.
 pub type Key = u16;
 pub const MYSELF: Key = 0;
 const NOBODY: Key = Key::MAX;
@@ -28,11 +28,12 @@ pub struct Table {
     nodes: Slab<Node>,
     keys: HashMap<NodeId, Key>,
     owners: Vec<Key>,
-    /// Slots that their owners no longer claim. Clients are still sent there, but any other claim wins.
+    /// Slots that their owners have stopped claiming. Clients are still redirected to the owner, but any other claim
+    /// wins.
     pub unclaimed: Ranges,
     suspected: BTreeSet<Key>,
     failed: BTreeSet<Key>,
-    /// In the order of their IDs, which is the same on all nodes.
+    /// The primaries with slots, ordered by ID so that all nodes agree on the order.
     voters: BTreeSet<(NodeId, Key)>,
     assigned_slots: usize,
     members: u32,
@@ -55,7 +56,7 @@ impl Table {
         table
     }
 
-    /// Adds a healthy node without slots and primary. `None` if the table is full or has the ID.
+    /// Adds a healthy node without slots or a primary. Returns `None` if the table is full or already has the ID.
     pub fn add(&mut self, node: Node) -> Option<Key> {
         if self.nodes.len() >= MAX_NODES || self.keys.contains_key(&node.id) {
             return None;
@@ -96,7 +97,7 @@ impl Table {
         }
     }
 
-    /// A node that is no longer a primary loses its slots.
+    /// Sets a node's role. A node that stops being a primary loses its slots.
     pub fn set_role(&mut self, key: Key, role: Role) {
         if let Some(old) = self[key].primary() {
             self[old].replicas.retain(|replica| *replica != key);
@@ -152,12 +153,12 @@ impl Table {
         Some(self.owners[usize::from(slot)]).filter(|owner| *owner != NOBODY)
     }
 
-    /// The owner, unless it has given the slot up.
+    /// Returns the slot's owner, unless it has given the slot up.
     pub fn claimant(&self, slot: u16) -> Option<Key> {
         self.owner(slot).filter(|_| !self.unclaimed.contains(slot))
     }
 
-    /// Also finds the made-up ID of a handshake.
+    /// Finds a node by ID, including the placeholder ID of a handshake.
     pub fn find_any(&self, id: &NodeId) -> Option<Key> {
         self.keys.get(id).copied()
     }
@@ -170,29 +171,29 @@ impl Table {
         self.nodes.get(key.into())
     }
 
-    /// This node first.
+    /// Iterates over all nodes, starting with this node.
     pub fn iter(&self) -> impl Iterator<Item = (Key, &Node)> {
         self.nodes.iter().map(|(key, node)| (key as Key, node))
     }
 
-    /// All nodes but those in a handshake.
+    /// Iterates over all nodes that are not in a handshake.
     pub fn members(&self) -> impl Iterator<Item = (Key, &Node)> {
         self.iter().filter(|(_, node)| node.role != Role::Handshake)
     }
 
-    /// The other members.
+    /// Returns all members except this node.
     pub fn peers(&self) -> Vec<Key> {
         self.members().skip(1).map(|(key, _)| key).collect()
     }
 
-    /// The other nodes, each once, from a random position on.
+    /// Iterates once over the other nodes, starting at a random position.
     pub fn rotated(&self, dice: &mut Dice) -> impl Iterator<Item = Key> + use<'_> {
         let end = self.nodes.iter().next_back().map_or(1, |(key, _)| key + 1);
         let start = 1 + dice.below(end.max(2) - 1);
         (start..end).chain(1..start).filter(|key| self.nodes.contains(*key)).map(|key| key as Key)
     }
 
-    /// The node's primary, or the node itself if it has none.
+    /// Returns the node's primary, or the node itself if it has none.
     pub fn head(&self, key: Key) -> Key {
         self[key].primary().unwrap_or(key)
     }
@@ -221,7 +222,7 @@ impl Table {
         self.assigned_slots
     }
 
-    /// Equal on nodes that know the same members.
+    /// Returns a hash of the member IDs, which is equal on nodes that know the same members.
     pub fn members_digest(&self) -> u32 {
         self.members
     }

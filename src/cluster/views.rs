@@ -1,6 +1,8 @@
-//! The node table as others see it: the topology for the cores, and the replies to CLUSTER NODES, SLOTS, SHARDS, LINKS and INFO.
+//! Views of the node table: the topology for this node's shards, and the replies to CLUSTER NODES, SLOTS, SHARDS, LINKS
+//! and INFO.
 //!
-//! SLOTS and SHARDS show a primary with core endpoints as one primary for each core that has slots. NODES always shows the real nodes: tools manage the cluster by it.
+//! SLOTS and SHARDS show a primary with `core-endpoints` as one primary per endpoint that has slots. NODES always shows
+//! the real nodes, because tools use it to manage the cluster.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,7 @@ use crate::config::EndpointType;
 use crate::resp::Writer;
 use crate::slots::{Endpoint, NodeIndex, Topology};
 
-/// A node, or one of its cores.
+/// A node, or one of its per-shard endpoints.
 #[derive(Clone, Copy)]
 struct Target {
     key: Key,
@@ -32,7 +34,7 @@ enum Field<'a> {
     Number(u64),
 }
 
-/// A map of the fields that are present.
+/// Writes a map of the fields that are present.
 fn write_fields(fields: &[(&str, Option<Field<'_>>)], out: &mut Writer<'_>) {
     let present = fields.iter().filter_map(|(name, field)| Some((name, field.as_ref()?)));
     out.map(present.clone().count());
@@ -95,12 +97,12 @@ impl Cluster {
         self.config.tls_cluster || node.address.port == 0
     }
 
-    /// The node's TLS port or its plain port; 0 if it has none.
+    /// Returns the node's TLS or plain port, or 0 if it has none.
     pub(super) fn port(&self, node: &Node, uses_tls: bool) -> u16 {
         if uses_tls == self.config.tls_cluster { node.address.port } else { node.address.second_port }
     }
 
-    /// The same, or else its main port: Redis 7.0 does not always announce both.
+    /// Returns the node's TLS or plain port, falling back to its main port. Redis 7.0 does not always announce both.
     pub(super) fn reachable_port(&self, node: &Node, uses_tls: bool) -> u16 {
         Some(self.port(node, uses_tls)).filter(|port| *port != 0).unwrap_or(node.address.port)
     }
@@ -122,7 +124,8 @@ impl Cluster {
         if announced.is_empty() { &node.address.ip } else { announced }
     }
 
-    /// The same, but a node that has not learned its own address names the one at which the client has reached it.
+    /// Returns the IP address to show to a client. If this node has not learned its own address, uses the one that the
+    /// client connected to.
     fn routable_ip(&self, key: Key, viewer: &Viewer) -> String {
         match (self.client_ip(key, viewer), viewer.local_ip) {
             ("", Some(ip)) if key == MYSELF => ip.to_canonical().to_string(),
@@ -139,7 +142,7 @@ impl Cluster {
         }
     }
 
-    /// A line of CLUSTER NODES.
+    /// Formats one line of CLUSTER NODES.
     pub(super) fn describe(&self, key: Key, viewer: &Viewer) -> String {
         let node = &self.table[key];
         let (ip, port) = (self.client_ip(key, viewer), self.client_port(Target::node(key), viewer.uses_tls));
@@ -151,7 +154,7 @@ impl Cluster {
         }
     }
 
-    /// Where the client is to send the commands for the node's slots.
+    /// Returns the endpoints to which the client should send commands, each with its share of the node's slots.
     fn targets(&self, key: Key, viewer: &Viewer) -> Vec<(Target, Ranges)> {
         let node = &self.table[key];
         if node.profile().cores.is_empty() || !node.is_voter() || viewer.uses_tls != self.cores_use_tls(node) {
@@ -201,7 +204,8 @@ impl Cluster {
     }
 
     pub(super) fn write_shards(&self, viewer: &Viewer, out: &mut Writer<'_>) {
-        // Each voter heads an entry. A primary without slots, such as one that was replaced, is listed with the voter of its shard.
+        // Each voter heads an entry. A primary without slots, such as one that was replaced, is listed with the voter
+        // of its shard.
         let mut heads: BTreeMap<NodeId, Key> = self.table.voters().map(|key| (self.table[key].shard, key)).collect();
         let mut shards: BTreeMap<Key, Vec<Key>> = BTreeMap::new();
         for (key, _) in self.table.members() {

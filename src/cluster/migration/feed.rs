@@ -1,15 +1,18 @@
-//! What the source sends: the keys of the slots in parts, merged with the journal.
+//! The source's output in a slot migration: a snapshot of the slots in parts, merged with the journal.
 //!
-//! The target shows nothing before the hand-over, so the snapshot need not be of one moment. A cursor passes over the keys in the order of their
-//! positions, and each part has its place in the journal. A key behind the cursor is *synced*: writes to it are forwarded. Writes to other keys are
-//! dropped, as a later part has their effect. So nothing piles up during the snapshot, and it runs beside those for replicas and files.
+//! The target hides the keys until the hand-over, so the snapshot need not be point-in-time. A cursor visits the keys
+//! in position order, and each part is inserted at its place in the journal. A key that the cursor has passed is
+//! *synced*, and writes to it are forwarded. Writes to other keys are dropped, because a later part includes their
+//! effect. So no backlog builds up during the snapshot, and it can run alongside snapshots for replicas and files.
 //!
-//! A part ends within a slot only if the slot is large. A command may then name keys of both kinds. It is dropped, and its synced keys become *stale*:
-//! they are sent again when the cursor has left their slot. If writers make keys stale as fast as that, they are paused until it is done.
+//! A part ends inside a slot only if the slot is large. A command may then touch both synced and unsynced keys. It is
+//! dropped, and its synced keys become *stale*: they are sent again once the cursor has left their slot. If writers
+//! make keys stale as fast as they are resent, writes are paused until the repair is done.
 //!
 //! Invariants
-//! - once the target has run the output, each synced key is there as it is here at the same place in the journal
-//! - one part is asked for at a time, and only while less than [`WINDOW_BYTES`] wait to be sent; the journal is held back until its place is known
+//! - Once the target has run the output, each synced key there equals the source's key at the same journal position.
+//! - One part is requested at a time, and only while fewer than [`WINDOW_BYTES`] are unsent. The journal is held back
+//!   until that part's position in it is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -27,22 +30,23 @@ use crate::slots::{SLOTS, SlotSet, slot_of};
 use crate::types::numbers::parse_u64;
 use crate::types::value::ValueRef;
 
-/// Unsent output from which on the snapshot waits for the target.
+/// The amount of unsent output at which the snapshot waits for the target.
 const WINDOW_BYTES: usize = 512 << 10;
-/// A part ends with the slot in which it reaches this size: a fraction of a millisecond for its core.
+/// A part ends with the slot in which it reaches this size. Reading that much takes a shard a fraction of a
+/// millisecond.
 const PART_BYTES: usize = 64 << 10;
-/// At this size it ends within the slot.
+/// The size at which a part ends even inside a slot.
 const MAX_PART_BYTES: usize = 4 * PART_BYTES;
-/// Stale keys that are asked for at once.
+/// The maximum number of stale keys per request.
 const REPAIR_KEYS: usize = 1024;
-/// Rounds that may fail to reduce the stale keys before writers are paused.
+/// The number of repair rounds without progress after which writes are paused.
 const FUTILE_REPAIRS: u32 = 4;
 
 type Key = Box<[u8]>;
 
-/// What a core is asked for.
+/// The keys that a shard is asked to read for the next part.
 pub enum Wanted {
-    /// The keys from a position on, no further than `last_slot`.
+    /// The keys from position `from` up to the end of `last_slot` at most.
     Range {
         from: u64,
         last_slot: u16,
@@ -63,12 +67,12 @@ impl Wanted {
 }
 
 enum Covered {
-    /// Up to this position, itself included.
+    /// All keys up to and including this position.
     Through(u64),
     Stale(Vec<Key>),
 }
 
-/// Some keys in all databases, as they are before the journal's batch `number`.
+/// A piece of the snapshot: some keys of all databases, as they were before journal batch `number`.
 pub struct Part {
     number: u64,
     hasher: Hasher,
@@ -93,7 +97,7 @@ impl Contents {
 }
 
 impl Part {
-    /// The keyspace has the wanted slot, and none of its keys is checked out for writing.
+    /// Reads a part. The keyspace must own the requested slot, and none of its keys may be checked out for writing.
     pub fn read(keyspace: &Keyspace, wanted: Wanted, number: u64) -> Part {
         let mut contents = Contents::default();
         let covered = match wanted {
@@ -130,28 +134,29 @@ impl Part {
 enum Reading {
     Idle,
     Asked,
-    /// It waits for the batches before it.
+    /// The part has arrived and waits for the journal batches that precede it.
     Arrived(Box<Part>),
-    /// The rest of a part.
+    /// The part's large values are being sent in pieces.
     Large(Vec<Frozen>),
 }
 
 pub struct Feed {
     slots: SlotSet,
     commands: Arc<Commands>,
-    /// The cores' hasher, known from the first part on.
+    /// The shards' key hasher. `None` before the first part.
     hasher: Option<Hasher>,
-    /// The first position that was not sent; `None` at the end.
+    /// The first unsent position. `None` once the snapshot is complete.
     cursor: Option<u64>,
     reading: Reading,
     stale: BTreeSet<(u16, Key)>,
-    /// The fewest stale keys since repairs began, and the rounds that have not lowered that.
+    /// The lowest number of stale keys since repairs began. `futile_repairs` counts the rounds that have not lowered
+    /// it.
     fewest_stale: usize,
     futile_repairs: u32,
     /// Batches from `next_number` on.
     journal: BTreeMap<u64, LogBatch>,
     next_number: u64,
-    /// Of `journal` and `stale`.
+    /// The bytes held in `journal` and `stale`.
     held_bytes: usize,
     largest_part_bytes: usize,
     selected: Option<u16>,
@@ -160,7 +165,7 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// It has to be given every batch of the journal from `next_number` on.
+    /// Creates a feed. The caller must pass it every journal batch from `next_number` on.
     pub fn new(slots: SlotSet, commands: Arc<Commands>, next_number: u64) -> Feed {
         let cursor = slots.iter().next().map(first_position);
         Feed {
@@ -188,12 +193,12 @@ impl Feed {
         }
     }
 
-    /// `None`: the core could not read it, and it is to be asked for again.
+    /// Accepts the requested part. `None` means that the shard could not read it, so it is requested again.
     pub fn take_part(&mut self, part: Option<Box<Part>>) {
         self.reading = part.map_or(Reading::Idle, Reading::Arrived);
     }
 
-    /// The next command names its database: targets differ in which one is selected after SNAPSHOT-EOF.
+    /// Emits a SELECT before the next command. Targets differ in which database is selected after SNAPSHOT-EOF.
     pub fn select_anew(&mut self) {
         self.selected = None;
     }
@@ -202,7 +207,7 @@ impl Feed {
         self.held_bytes
     }
 
-    /// How much of the unsent output may be the snapshot's, which does not count against the limit for writes.
+    /// Returns how many unsent bytes may belong to the snapshot. They do not count against the output limit.
     pub fn snapshot_allowance(&self) -> usize {
         WINDOW_BYTES + self.largest_part_bytes
     }
@@ -212,7 +217,7 @@ impl Feed {
         self.cursor.is_none() && self.stale.is_empty() && matches!(self.reading, Reading::Idle)
     }
 
-    /// Whether the output has everything that was written before that batch.
+    /// Whether the output includes every write before journal batch `number`.
     pub fn has_reached(&self, number: u64) -> bool {
         self.is_synced() && self.next_number >= number
     }
@@ -221,7 +226,8 @@ impl Feed {
         self.futile_repairs >= FUTILE_REPAIRS
     }
 
-    /// Appends what can be sent now to the unsent output. Returns the part to ask for, or why the migration fails.
+    /// Appends everything that is ready to `out`. Returns the next part to request, or the reason why the migration
+    /// fails.
     pub fn produce(&mut self, out: &mut Vec<u8>) -> Result<Option<Wanted>, &'static str> {
         loop {
             match &mut self.reading {
@@ -335,7 +341,8 @@ impl Feed {
         Ok(())
     }
 
-    /// Whether the target is to run a command. MULTI and EXEC are left out: nobody sees the keys there yet.
+    /// Whether a command is forwarded to the target. MULTI and EXEC are omitted, because the keys are still hidden
+    /// there.
     fn forwards(&mut self, args: &Args<'_>) -> Result<bool, &'static str> {
         const UNKNOWN: &str = "A write cannot be forwarded, as its command is renamed or its keys are not known";
         if args.is(0, "ping") {
@@ -361,7 +368,7 @@ impl Feed {
             keys::for_each_key(command, args, |index| self.mark_stale(args.get(index))).map_err(|_| UNKNOWN)?;
         }
         if matches!(command.name, "move" | "copy") {
-            // Behind the keys, their only number is a database.
+            // The only numeric argument after the keys is the destination database.
             let options = args.iter_from(if command.name == "move" { 2 } else { 3 });
             self.used.extend(options.filter_map(|word| u16::try_from(parse_u64(word)?).ok()));
         }

@@ -49,12 +49,12 @@ impl Note {
     }
 }
 
-/// Imports that are tracked; the keys of further ones are treated like any other.
+/// The maximum number of tracked imports. The keys of further imports are treated as ordinary keys.
 const MAX_IMPORTS: usize = 1024;
-/// Bytes of an import's name that tell it from others.
+/// The length of the name prefix that identifies an import.
 const NAME_BYTES: usize = 64;
 
-/// Whether a PING or CLUSTER command of a stream is about slot migration.
+/// Whether a PING or CLUSTER command in a replication stream is a note about slots.
 pub fn is_note(args: &Args<'_>) -> bool {
     args.opt(1).is_some_and(|word| Note::parse(word).is_some() || word.eq_ignore_ascii_case(b"syncslots"))
 }
@@ -67,9 +67,9 @@ pub struct Inherited {
 }
 
 impl Inherited {
-    /// Takes such a PING, or any CLUSTER SYNCSLOTS. Most of the latter mean nothing to a replica.
+    /// Applies a PING note or a CLUSTER SYNCSLOTS command. Most SYNCSLOTS subcommands do not concern a replica.
     pub fn take_note(&mut self, args: &Args<'_>) {
-        let behind = |word: &'static str| {
+        let words_after = |word: &'static str| {
             args.iter_from(0).skip_while(move |arg| !arg.eq_ignore_ascii_case(word.as_bytes())).skip(1)
         };
         if let Some((note, ranges)) = args.opt(1).and_then(Note::parse) {
@@ -82,10 +82,10 @@ impl Inherited {
                 Note::Removing => self.removing = self.removing.union(&slots),
                 Note::Removed => self.removing = self.removing.difference(&slots),
             }
-        } else if let Some(name) = behind("name").next() {
+        } else if let Some(name) = words_after("name").next() {
             // ESTABLISH has slots, FINISH has none.
-            self.set(name, from_bounds(behind("slotsrange")));
-        } else if let Some(task) = behind("asm-task").next()
+            self.set(name, from_bounds(words_after("slotsrange")));
+        } else if let Some(task) = words_after("asm-task").next()
             && let [_, _, _, b"import", state, ranges] = task.splitn(6, |byte| *byte == b':').collect::<Vec<_>>()[..]
         {
             let is_over = matches!(state, b"completed" | b"failed" | b"canceled");
@@ -121,12 +121,12 @@ impl Inherited {
     }
 }
 
-/// Of `0-9 20-20`.
+/// Parses slot ranges such as `0-9 20-20`.
 fn parse_ranges(text: &[u8]) -> SlotSet {
     from_bounds(text.split(|byte| b" -".contains(byte)))
 }
 
-/// Of first and last slots in turn, up to the first word that is no slot.
+/// Parses pairs of first and last slot, up to the first word that is not a slot number.
 fn from_bounds<'a>(words: impl Iterator<Item = &'a [u8]>) -> SlotSet {
     let mut bounds = words.map_while(|word| slot(word).ok());
     std::iter::from_fn(|| Some(bounds.next()?..=bounds.next()?)).flatten().take(crate::slots::SLOTS.into()).collect()

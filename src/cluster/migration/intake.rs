@@ -1,8 +1,8 @@
-//! What the target receives, checked and sorted into batches for its cores.
+//! The target's input in a slot migration: validates commands and batches them by shard.
 //!
 //! Invariants
-//! - only writes to keys of one imported slot get through
-//! - a core has one batch at a time, so the commands of a slot run in order
+//! - Only writes whose keys are all in one imported slot are accepted.
+//! - Each shard has at most one batch in flight, so the commands of a slot run in order.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::resp::Args;
 use crate::session::batch::{Batch, Origin};
 use crate::slots::{SlotMap, SlotSet, slot_of};
 
-/// The size of a core's next batch at which the link is not read any further.
+/// The size of a shard's pending batch at which reading from the link stops.
 const BATCH_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
@@ -25,17 +25,17 @@ struct Lane {
 pub struct Intake {
     commands: Arc<Commands>,
     slots: SlotSet,
-    /// By core.
+    /// One lane per shard.
     lanes: Vec<Lane>,
 }
 
 impl Intake {
-    pub fn new(commands: Arc<Commands>, slots: SlotSet, cores: usize) -> Intake {
-        Intake { commands, slots, lanes: (0..cores).map(|_| Lane::default()).collect() }
+    pub fn new(commands: Arc<Commands>, slots: SlotSet, shards: usize) -> Intake {
+        Intake { commands, slots, lanes: (0..shards).map(|_| Lane::default()).collect() }
     }
 
-    /// `cores` must not change until the intake is idle.
-    pub fn push(&mut self, args: &Args<'_>, origin: Origin, cores: &SlotMap) -> Result<(), String> {
+    /// Validates a command and queues it for its shard. The slot map must not change until the intake is idle.
+    pub fn push(&mut self, args: &Args<'_>, origin: Origin, slot_map: &SlotMap) -> Result<(), String> {
         let refuse =
             |why: &str| format!("The source sent the command '{}', {why}", clipped(args.get(0)).escape_ascii());
         let (id, command) = self.commands.resolve(args).map_err(|_| refuse("which is not known in this form"))?;
@@ -50,20 +50,20 @@ impl Intake {
         });
         let slot = first.filter(|slot| found.is_ok() && !several && self.slots.contains(*slot));
         let slot = slot.ok_or_else(|| refuse("whose keys are not in one of the imported slots"))?;
-        let lane = &mut self.lanes[cores.core_of(slot)];
+        let lane = &mut self.lanes[slot_map.core_of(slot)];
         lane.bytes += lane.next.push(origin, id, args, Some(slot));
         Ok(())
     }
 
-    /// The batches for the cores that have none.
+    /// Takes the pending batch of each shard that has none in flight.
     pub fn take_batches(&mut self) -> impl Iterator<Item = (usize, Box<Batch>)> {
         let ready = self.lanes.iter_mut().enumerate().filter(|(_, lane)| !lane.is_busy && lane.bytes > 0);
-        ready.map(|(core, lane)| (core, std::mem::replace(lane, Lane { is_busy: true, ..Lane::default() }).next))
+        ready.map(|(shard, lane)| (shard, std::mem::replace(lane, Lane { is_busy: true, ..Lane::default() }).next))
     }
 
-    /// A core has finished its batch.
-    pub fn finish(&mut self, core: usize) {
-        self.lanes[core].is_busy = false;
+    /// Records that a shard has finished its batch.
+    pub fn finish(&mut self, shard: usize) {
+        self.lanes[shard].is_busy = false;
     }
 
     pub fn is_full(&self) -> bool {
@@ -74,7 +74,7 @@ impl Intake {
         self.lanes.iter().any(|lane| lane.is_busy)
     }
 
-    /// Whether everything has been run.
+    /// Whether all queued commands have run.
     pub fn is_idle(&self) -> bool {
         self.lanes.iter().all(|lane| !lane.is_busy && lane.bytes == 0)
     }

@@ -1,9 +1,9 @@
-//! One side of one migration, as a state machine.
+//! The state machine for one side of an atomic slot migration.
 //!
 //! Invariants
-//! - an export that has granted the hand-over ends only when the slots have another owner, or after it has claimed them anew
-//! - an import claims only on a grant that is fresh; one that fails removes its keys before it ends
-//! - an import asks for the slots only when its append-only file has all their keys on disk
+//! - An export that has granted the hand-over ends only when the slots have another owner or it has reclaimed them.
+//! - An import claims the slots only on a recent grant. A failed import removes its keys before it ends.
+//! - An import requests the slots only when its append-only file has all their keys on disk.
 
 use std::collections::VecDeque;
 
@@ -19,11 +19,11 @@ pub const FLUSHED: &str = "Data was flushed";
 pub const OUT_OF_MEMORY: &str = "Ran out of memory (OOM) during slot import";
 
 const ACK_INTERVAL_MS: u64 = 1000;
-/// How long the target waits for its replicas to have the last writes, while the source is paused.
+/// How long the target waits for its replicas to receive the last writes, while the source is paused.
 const FINAL_REPLICATION_MS: u64 = 200;
-/// The most that one tick counts towards giving up a grant: a process that was suspended has not listened to the bus.
+/// The maximum time that one tick counts towards a grant's expiry. A suspended process has not been reading the bus.
 const MAX_TICK_MS: u64 = 200;
-/// How long the cluster has to be up again before a grant is given up.
+/// How long the cluster must be up again before a grant is abandoned.
 const REJOIN_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum End {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    // Of an export
+    // Export phases
     Establishing,
     Snapshotting,
     Streaming,
@@ -49,14 +49,14 @@ pub enum Phase {
     /// Writes are being paused, and the last ones sent.
     Pausing,
     Paused,
-    /// `patience_ms`: how much longer the target's claim is waited for.
+    /// The hand-over is granted. `patience_ms` is the remaining time to wait for the target's claim.
     Granted {
         patience_ms: u64,
     },
-    /// The source has claimed the slots anew, and waits until that is saved.
+    /// The source has reclaimed the slots and waits until the claim is saved.
     Reclaiming,
 
-    // Of an import
+    // Import phases
     /// The source has been asked to begin.
     Inviting,
     /// Leftover keys are being removed.
@@ -73,7 +73,7 @@ pub enum Phase {
     Ended(End),
 }
 
-/// The subcommands of SYNCSLOTS that an established link carries.
+/// The SYNCSLOTS subcommands sent on an established link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word {
     Ack,
@@ -110,15 +110,15 @@ impl Word {
 }
 
 pub enum Input<'a> {
-    /// ESTABLISH was accepted, by the other side or by this one.
+    /// ESTABLISH was accepted, by the peer or by this node.
     Established,
-    /// `None`: a subcommand that is not known. Every command before it has been run.
+    /// A subcommand from the peer, or `None` if it is unknown. All commands before it have run.
     Heard(Option<Word>),
     LinkLost,
     /// The work that the phase waits for is done.
     Done,
     Topology(&'a Topology),
-    /// Comes ten times a second.
+    /// Sent ten times per second.
     Tick {
         cluster_is_down: bool,
     },
@@ -129,17 +129,17 @@ pub enum Input<'a> {
     Cancel,
 }
 
-/// What the driver is to do once. What it has to keep up follows from the phase.
+/// A one-time action for the driver. Lasting state, such as the write pause, follows from the phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Say(Word),
     /// Answer ESTABLISH.
     Accept,
-    /// Remove the keys of those of the slots that this node does not own; then [`Input::Done`].
+    /// Remove the keys of the job's slots that this node does not own, then report [`Input::Done`].
     Purge,
-    /// Wait until the append-only file and the online replicas have everything; then [`Input::Done`].
+    /// Wait until the append-only file and the online replicas have all writes, then report [`Input::Done`].
     Replicate {
-        /// When the replicas are no longer waited for. The disk always is.
+        /// The time limit for the replicas. It does not apply to the disk.
         timeout_ms: Option<u64>,
     },
     /// Take the slots under a new epoch.
@@ -162,16 +162,17 @@ impl Timeouts {
         }
     }
 
-    /// How long after its request the target honours a grant.
+    /// Returns how long after its request the target honours a grant.
     pub(in crate::cluster) fn grant_ms(self) -> u64 {
         self.pause_ms.min(self.node_ms)
     }
 }
 
 pub struct Job {
-    /// What both sides call it.
+    /// The job's name on both nodes.
     pub name: String,
-    /// What CLUSTER MIGRATION calls it: the name, unless the target had to answer IMPORT before the source chose one.
+    /// The ID shown by CLUSTER MIGRATION. Equals `name`, unless the target had to answer IMPORT before the source chose
+    /// a name.
     pub id: String,
     pub direction: Direction,
     pub slots: SlotSet,
@@ -179,7 +180,7 @@ pub struct Job {
     pub target: String,
     pub timeouts: Timeouts,
     pub steps: VecDeque<Step>,
-    /// When anything last came from the other side.
+    /// When data last arrived from the peer.
     pub heard_ms: u64,
     pub(super) message: String,
     pub(super) created_ms: u64,
@@ -192,7 +193,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// `nodes` are the IDs of source and target.
+    /// Creates a job. `nodes` holds the IDs of the source and the target.
     pub fn new(
         direction: Direction,
         name: String,
@@ -246,12 +247,13 @@ impl Job {
         self.paused_ms.is_some() && !self.has_ended()
     }
 
-    /// Whether the node may have keys of these slots that are not its own yet.
+    /// Whether this node may hold keys of the job's slots without owning the slots yet.
     pub fn hides_keys(&self) -> bool {
         self.direction == Direction::Import && self.phase != Phase::Inviting && !self.has_ended()
     }
 
-    /// Not while a grant may be on its way: the source would be left waiting.
+    /// Whether the job can be cancelled. It cannot while a grant may be in flight, because the source would be left
+    /// waiting.
     pub fn can_be_cancelled(&self) -> bool {
         self.can_fail() && self.phase != Phase::AwaitingGrant
     }
@@ -359,7 +361,7 @@ impl Job {
             Phase::Preparing => self.enter(Phase::AwaitingAck, Step::Accept),
             Phase::ReplicatingSnapshot => self.enter(Phase::AwaitingPause, Step::Say(Word::RequestPause)),
             Phase::ReplicatingRest => self.enter(Phase::AwaitingGrant, Step::Say(Word::RequestFailover)),
-            // A claim that has taken effect has ended the job by now.
+            // A successful claim would already have ended the job.
             Phase::Claiming => self.end(End::Failed, "The slots could not be claimed"),
             Phase::CleaningUp(end) => self.phase = Phase::Ended(end),
             _ => {}
@@ -372,13 +374,13 @@ impl Job {
             node.is_some() && self.slots.iter().all(|slot| topology.owner(slot).map(usize::from) == node)
         };
         let (at_source, at_target) = (owns_all(&self.source), owns_all(&self.target));
-        let is_by_hand =
+        let is_manual =
             topology.migrating.keys().chain(topology.importing.keys()).any(|slot| self.slots.contains(*slot));
         match (self.direction, self.phase) {
             (_, Phase::Granted { .. } | Phase::Claiming) if at_target => self.end(End::Success, ""),
             (_, Phase::Claiming | Phase::CleaningUp(_) | Phase::Ended(_)) => {}
             (Direction::Export, _) if !at_source => self.end(End::Failed, "Slots are no longer owned by myself"),
-            _ if is_by_hand => self.fail("Slots are being manually migrated"),
+            _ if is_manual => self.fail("Slots are being manually migrated"),
             _ if topology.primary.is_some() => self.fail("A failover occurred during slot import"),
             _ if at_target => self.fail("Slots were unexpectedly assigned to myself during import"),
             _ if !at_source => self.fail("Slots are no longer owned by source node"),
@@ -394,7 +396,7 @@ impl Job {
                 *patience_ms = patience_ms.saturating_sub(passed_ms).max(REJOIN_MS)
             }
             Phase::Granted { patience_ms: 0 } => {
-                // The first new epoch may be the very one that the target has taken.
+                // Claim twice, because the target may have taken the first new epoch.
                 self.steps.push_back(Step::Claim);
                 self.enter(Phase::Reclaiming, Step::Claim);
             }

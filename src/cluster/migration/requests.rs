@@ -1,4 +1,6 @@
-//! The commands that begin a migration, parsed and checked against the topology. Error texts are those of the server that has the command.
+//! Parses the commands that start a slot migration and validates them against the topology.
+//!
+//! Error texts match the server that defines each command.
 
 use std::ops::RangeInclusive;
 
@@ -8,16 +10,16 @@ use crate::resp::{Args, write_command};
 use crate::slots::{NodeIndex, SlotSet, Topology};
 use crate::types::numbers::parse_i64;
 
-/// The length of a node's ID and of a job's name.
+/// The length of a node ID and of a job name.
 const NAME_BYTES: usize = 40;
 
-/// Slots, and the node on the other side.
+/// The slots to migrate, and the node on the other side.
 pub struct Move {
     pub slots: SlotSet,
     pub peer: NodeIndex,
 }
 
-/// CLUSTER MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]
+/// Parses `CLUSTER MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`.
 pub fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<Vec<Move>, Error> {
     may_begin(topology)?;
     let (mut moves, mut named, mut at) = (Vec::new(), SlotSet::default(), 2);
@@ -48,7 +50,8 @@ pub fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) 
     Ok(moves)
 }
 
-/// CLUSTER SYNCSLOTS ESTABLISH SOURCE id NAME name SLOTSRANGE first last [first last ...]; returns the name too.
+/// Parses `CLUSTER SYNCSLOTS ESTABLISH SOURCE id NAME name SLOTSRANGE first last [first last ...]`. Returns the job's
+/// name and its slots.
 pub fn establish(
     args: &Args<'_>,
     topology: &Topology,
@@ -85,7 +88,7 @@ pub fn establish(
     Ok((name, ranges))
 }
 
-/// CLUSTER MIGRATION IMPORT first last [first last ...]
+/// Parses `CLUSTER MIGRATION IMPORT first last [first last ...]`.
 pub fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) -> Result<Move, Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("cluster|migration"));
@@ -115,7 +118,7 @@ pub fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) -> Resu
     Ok(Move { slots, peer: peer.ok_or(Error::text("ERR this node is already the owner of the slot range"))? })
 }
 
-/// TRIMSLOTS RANGES count first last [first last ...]
+/// Parses `TRIMSLOTS RANGES count first last [first last ...]`.
 pub fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
     if !args.is(1, "ranges") {
         return Err(Error::text("ERR missing ranges argument"));
@@ -127,7 +130,7 @@ pub fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
     trailing_ranges(args)
 }
 
-/// What CLUSTER MIGRATION STATUS and CANCEL apply to: `ID id`, or `ALL` as `None`.
+/// Parses the selector of CLUSTER MIGRATION STATUS and CANCEL: `ID id`, or `ALL`, which returns `None`.
 pub fn selection<'a>(args: &Args<'a>) -> Result<Option<&'a [u8]>, Error> {
     match (args.len(), args.is(3, "id"), args.is(3, "all")) {
         (5, true, _) | (4, _, true) => Ok(args.opt(4)),
@@ -136,7 +139,7 @@ pub fn selection<'a>(args: &Args<'a>) -> Result<Option<&'a [u8]>, Error> {
     }
 }
 
-/// Appends a command that has `SLOTSRANGE first last ...` between other words.
+/// Appends a command made of `before`, `SLOTSRANGE first last ...` and `after`.
 pub fn write_with_ranges(out: &mut Vec<u8>, before: &[&str], slots: &SlotSet, after: &[&str]) {
     let bounds: Vec<String> =
         slots.ranges().flat_map(|range| [range.start().to_string(), range.end().to_string()]).collect();
@@ -165,7 +168,7 @@ fn find_node(topology: &Topology, id: &[u8]) -> Option<NodeIndex> {
     topology.nodes.iter().position(|node| node.id.as_bytes() == id)?.try_into().ok()
 }
 
-/// Valkey's form: the numbers behind the keyword at `at`, which is moved behind them.
+/// Parses Valkey's range syntax: the numbers after the keyword at `at`. Advances `at` past them.
 fn ranges_of_one_node(args: &Args<'_>, at: &mut usize, topology: &Topology) -> Result<Move, Error> {
     let mut ranges: Vec<RangeInclusive<u16>> = Vec::new();
     let mut node = None;
@@ -198,7 +201,7 @@ fn ranges_of_one_node(args: &Args<'_>, at: &mut usize, topology: &Topology) -> R
     })
 }
 
-/// Redis's form: pairs from the fourth word to the end.
+/// Parses Redis's range syntax: pairs of slots from the fourth argument to the end.
 fn trailing_ranges(args: &Args<'_>) -> Result<SlotSet, Error> {
     let mut slots = SlotSet::default();
     for at in (4..args.len()).step_by(2) {

@@ -1,4 +1,4 @@
-//! A job as Valkey's CLUSTER GETSLOTMIGRATIONS and Redis's CLUSTER MIGRATION STATUS describe it.
+//! Formats migration jobs for Valkey's CLUSTER GETSLOTMIGRATIONS and Redis's CLUSTER MIGRATION STATUS.
 
 use super::{Direction, End, Job, Phase};
 use crate::resp::Writer;
@@ -8,7 +8,7 @@ pub(super) fn ranges_text(slots: &SlotSet) -> String {
     slots.ranges().map(|range| format!("{}-{}", range.start(), range.end())).collect::<Vec<_>>().join(" ")
 }
 
-/// What Valkey calls a phase, and what Redis does.
+/// Returns a phase's name in Valkey and in Redis.
 fn state_names(phase: Phase) -> (&'static str, &'static str) {
     match phase {
         Phase::Establishing => ("reading-establish-response", "connecting"),
@@ -32,7 +32,7 @@ fn state_names(phase: Phase) -> (&'static str, &'static str) {
     }
 }
 
-/// An element of GETSLOTMIGRATIONS.
+/// Writes one element of the GETSLOTMIGRATIONS reply.
 pub fn write_migration(out: &mut Writer<'_>, job: &Job, unsent_bytes: usize) {
     out.map(12);
     text(out, "name", &job.name);
@@ -45,12 +45,12 @@ pub fn write_migration(out: &mut Writer<'_>, job: &Job, unsent_bytes: usize) {
     number(out, "last_ack_time", job.heard_ms as i64 / 1000);
     text(out, "state", state_names(job.phase()).0);
     text(out, "message", &job.message);
-    // Nothing is forked.
+    // Basalt does not fork.
     number(out, "cow_size", 0);
     number(out, "remaining_repl_size", unsent_bytes as i64);
 }
 
-/// An element of MIGRATION STATUS.
+/// Writes one element of the MIGRATION STATUS reply.
 pub fn write_task(out: &mut Writer<'_>, job: &Job) {
     out.map(12);
     text(out, "id", &job.id);
@@ -60,7 +60,7 @@ pub fn write_task(out: &mut Writer<'_>, job: &Job) {
     text(out, "operation", if job.direction == Direction::Import { "import" } else { "migrate" });
     text(out, "state", state_names(job.phase()).1);
     text(out, "last_error", &job.message);
-    // A job that has failed is not repeated.
+    // A failed job is not retried.
     number(out, "retries", 0);
     number(out, "create_time", job.created_ms as i64);
     number(out, "start_time", job.created_ms as i64);

@@ -1,4 +1,7 @@
-//! Keys as the commands that recreate them: SET for a string, RESTORE for a small collection, and a large one in pieces, so that neither node stalls.
+//! Serialises keys as the commands that recreate them on the migration target.
+//!
+//! A string becomes SET and a small collection RESTORE. A large collection is sent in pieces, so that neither node
+//! stalls.
 
 use crate::journal::log::LogBatch;
 use crate::rdb::{self, Compression};
@@ -8,10 +11,10 @@ use crate::types::hash::{Hash, compact};
 use crate::types::list::Side;
 use crate::types::value::{Kind, StrRef, ValueRef};
 
-/// Elements in one command.
+/// The number of elements per command.
 const PIECE_ELEMENTS: usize = 128;
 
-/// Appends a key. A large value is returned instead, to be written later.
+/// Appends the commands for one key. A large value is returned instead, to be written in pieces.
 pub fn write_key(
     out: &mut LogBatch,
     db: usize,
@@ -49,13 +52,13 @@ fn write_restore(out: &mut LogBatch, db: usize, key: &[u8], value: ValueRef<'_>,
     out.words(db, &[b"RESTORE", key, itoa::Buffer::new().format(at_ms).as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
 }
 
-/// A collection as it was at one moment. It shares its nodes with the live one.
+/// A point-in-time copy of a collection. It shares its nodes with the live collection.
 pub struct Frozen {
     db: usize,
     key: Box<[u8]>,
     object: Object,
     expire_at_ms: Option<u64>,
-    /// An index, a rank or the cursor of a scan.
+    /// The position of the next piece: a list index, a rank or a scan cursor.
     cursor: u64,
 }
 
@@ -64,7 +67,7 @@ impl Frozen {
         while self.write_piece(out) {}
     }
 
-    /// Appends some elements, and after the last ones the expiry. Returns whether more are left.
+    /// Appends the next piece, and the expiry after the last one. Returns whether more pieces remain.
     pub fn write_piece(&mut self, out: &mut LogBatch) -> bool {
         let Frozen { db, ref key, ref object, expire_at_ms, ref mut cursor } = *self;
         let mut command = OwnedArgs::default();
@@ -106,7 +109,7 @@ impl Frozen {
                 *cursor = set.scan(*cursor, PIECE_ELEMENTS, |member| command.push(member));
                 *cursor != 0
             }
-            // Commands do not reproduce all that these hold.
+            // Commands cannot reproduce all of these values' state.
             Object::Set(_) | Object::Stream(_) => {
                 write_restore(out, db, key, ValueRef::Object(object), expire_at_ms);
                 return false;

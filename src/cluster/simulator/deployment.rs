@@ -1,9 +1,10 @@
-//! A [`World`] with data: clients that write without pause, replication, disks, and one atomic slot migration.
+//! Extends the simulated [`World`] with data: continuous client writes, replication, disks and one atomic slot
+//! migration.
 //!
-//! The cluster machines and the migration's [`Job`]s are those of production. The rest is a model of their driver: a
-//! node's data are a log, of which a prefix is on disk and a prefix on its replica.
+//! The cluster state machines and migration [`Job`]s are the production code. The rest models their driver: a node's
+//! data is a log, with one prefix on disk and one on its replica.
 //!
-//! Checked in every tick: no slot has two nodes that take writes.
+//! Every tick checks that no two nodes accept writes for the same slot.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -14,9 +15,9 @@ use crate::slots::{SlotSet, Topology};
 
 pub const NODE_TIMEOUT_MS: u64 = 4000;
 pub const SHARDS: usize = 3;
-/// Two for each shard.
+/// Two slots per shard.
 const SLOTS: u16 = 6;
-/// It moves from the first shard to the second.
+/// The slot that migrates from the first shard to the second.
 const MOVED_SLOT: u16 = 0;
 
 const JOB_TICK_MS: u64 = 100;
@@ -27,7 +28,7 @@ const SHUTDOWN_TIMEOUT_MS: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Entry {
-    /// Unique, so two logs that have an entry in common agree up to it.
+    /// A unique ID. Two logs that share an entry are equal up to that entry.
     id: u64,
     slot: u16,
     change: Change,
@@ -45,7 +46,7 @@ enum Change {
 pub struct Write {
     pub slot: u16,
     pub key: u64,
-    /// It has been on its primary's disk and on the replica, so one crash cannot lose it.
+    /// Whether the write has reached its primary's disk and the replica, so that a single crash cannot lose it.
     pub is_confirmed: bool,
 }
 
@@ -61,7 +62,7 @@ enum Message {
 struct Side {
     job: Job,
     peer: usize,
-    /// The phase whose step is under way, and the earliest time for its end.
+    /// The phase whose step is running, and when it stops waiting for replicas.
     awaited: Option<(Phase, u64)>,
     ticked_ms: u64,
     is_closed: bool,
@@ -72,14 +73,14 @@ struct Node {
     log: Vec<Entry>,
     synced: usize,
     synced_ms: u64,
-    /// Own writes that are not confirmed: the length of the log with each, and its index in `writes`.
+    /// This node's unconfirmed writes: the log length after each, and its index in `writes`.
     unconfirmed: VecDeque<(usize, usize)>,
-    /// The end of the full sync for which it has flushed its data.
+    /// The end time of the full sync for which the node has flushed its data.
     loads_until_ms: Option<u64>,
-    /// It has restarted without data, and has copied none since.
+    /// Whether the node has restarted without data and has not synced any since.
     is_blank: bool,
     reported: Option<ReplicationState>,
-    /// What its cores go by, and the machine's incarnation, revision and health at that time.
+    /// The topology that the node serves by. `version` is the machine's incarnation, revision and health at that time.
     topology: Topology,
     version: Option<(u32, u32, bool)>,
     removals: Vec<(u16, u64)>,
@@ -111,7 +112,7 @@ impl Deployment {
         deployment
     }
 
-    // What operators and faults do
+    // Operator actions and faults
 
     pub fn migrate(&mut self) {
         self.world.tell(0, Event::Exporting(&moved_slots()));
@@ -119,13 +120,13 @@ impl Deployment {
         self.send(0, Message::Establish);
     }
 
-    /// SIGTERM. The host stays down once it has ended.
+    /// Sends SIGTERM. The host stays down after it exits.
     pub fn stop(&mut self, host: usize) {
         self.nodes[host].is_stopping = self.is_running(host);
         self.world.tell(host, Event::Leave);
     }
 
-    /// A loss of power, or with `keeps_data` false the death of a node that saves nothing but `nodes.conf`.
+    /// Simulates a power loss or, without `keeps_data`, the death of a node that saves only `nodes.conf`.
     pub fn crash(&mut self, host: usize, keeps_data: bool) {
         if self.nodes[host].side.is_some() {
             self.send(host, Message::Closed);
@@ -144,7 +145,7 @@ impl Deployment {
         self.world.tell(host, Event::Loaded(&with_keys));
     }
 
-    /// A replica flushes its data for a full sync.
+    /// Makes a replica flush its data for a full sync.
     pub fn begin_load(&mut self, host: usize, duration_ms: u64) {
         if self.primary_of(host).is_some() {
             let node = &mut self.nodes[host];
@@ -155,13 +156,13 @@ impl Deployment {
         }
     }
 
-    // What tests look at
+    // Inspection
 
     pub fn is_running(&self, host: usize) -> bool {
         self.world.hosts[host].machine.is_some()
     }
 
-    /// Changes with each step of a failover, a shutdown or the migration.
+    /// Returns a value that changes with each step of a failover, a shutdown or the migration.
     pub fn progress(&self) -> Vec<impl PartialEq + use<>> {
         let of = |(host, node): (usize, &Node)| {
             let host = &self.world.hosts[host];
@@ -297,7 +298,7 @@ impl Deployment {
         self.world.hosts[host].offset = self.nodes[host].log.len() as u64;
     }
 
-    /// The removal rests while writes are paused, and is forgotten by a node that becomes a replica.
+    /// Advances key removals. They are suspended while writes are paused, and dropped when the node becomes a replica.
     fn remove_keys(&mut self, host: usize) {
         let (now_ms, dropped) = (self.world.now_ms, std::mem::take(&mut self.world.hosts[host].dropped));
         let mut removals = std::mem::take(&mut self.nodes[host].removals);
@@ -341,7 +342,7 @@ impl Deployment {
         Some(ip.rsplit_once('.')?.1.parse::<usize>().ok()? - 1)
     }
 
-    /// Whether the replica's log is the beginning of the primary's.
+    /// Whether the replica's log is a prefix of the primary's.
     fn follows(&self, host: usize, primary: usize) -> bool {
         let node = &self.nodes[host];
         node.loads_until_ms.is_none()

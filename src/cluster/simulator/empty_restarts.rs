@@ -1,10 +1,10 @@
-//! A primary restarts without its data, too quickly to be taken for failed.
+//! Simulations of a primary that restarts without its data, too quickly to be marked as failed.
 
 use super::world::World;
 
 const TIMEOUT_MS: u64 = 2000;
 
-/// Host 0 is the primary of the returned replicas, of which the second has more data.
+/// Builds a cluster and returns host 0's two replicas. The second has more data.
 fn cluster(seed: u64, shards: usize) -> (World, [usize; 2]) {
     let mut world = World::new(seed, TIMEOUT_MS);
     world.populate(3 * shards, shards);

@@ -1,4 +1,6 @@
-//! Random and damaged packets, commands and files. Whatever a machine is given, it must not panic, and it must be able to start from the file that it writes.
+//! Fuzzes the cluster state machine with random and corrupted packets, commands and files.
+//!
+//! It must never panic, and must always be able to start from the file that it writes.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,7 @@
-//! Seeded simulations of whole clusters, with the machine and the bytes of production. After every event `world.rs` checks that no slot has two owners in one
-//! epoch; after the faults of a history, all nodes must come to agree. `../README.md` says how to run more and larger ones.
+//! Seeded simulations of whole clusters, using the production state machine and wire format.
+//!
+//! After every event, `world.rs` checks that no slot has two owners in one epoch. Once the faults of a history end, all
+//! nodes must converge. `../README.md` explains how to run more and larger simulations.
 
 mod deployment;
 mod empty_restarts;
@@ -81,7 +83,7 @@ fn recover(world: &mut World) -> u64 {
     world.converge(100)
 }
 
-/// With losses, a twentieth of the primaries is killed and another twentieth is cut off.
+/// Under packet loss, 5% of the primaries are killed and another 5% are partitioned away.
 #[test]
 fn clusters_of_all_sizes_survive_many_failures_at_once() {
     for nodes in sizes().skip(1) {
@@ -106,7 +108,7 @@ fn clusters_of_all_sizes_survive_many_failures_at_once() {
 pub struct Traffic {
     messages: u64,
     bytes: u64,
-    /// With the Ethernet, IP and TCP headers of each segment, without acknowledgements.
+    /// Bytes including the Ethernet, IP and TCP headers of each segment, but not acknowledgements.
     wire_bytes: u64,
 }
 
@@ -120,12 +122,12 @@ impl Traffic {
 
 #[derive(Default)]
 pub struct Figures {
-    /// What an idle cluster has sent, and in what time.
+    /// The traffic of an idle cluster during `idle_ms`.
     idle: Traffic,
     idle_ms: u64,
-    /// From CLUSTER MEET until a new node and all others know each other.
+    /// The time from CLUSTER MEET until a new node and all others know each other.
     join_ms: u64,
-    /// From kill -9 of a primary until all know its successor.
+    /// The time from kill -9 of a primary until all nodes know its successor.
     failover_ms: u64,
 }
 

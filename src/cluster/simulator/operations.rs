@@ -1,8 +1,7 @@
-//! Planned operations, each disturbed in every way at each of its steps.
+//! Simulations of planned operations, with every kind of fault injected at every step.
 //!
-//! No slot may have two nodes that take writes. An operation that meets only other planned ones must lose no
-//! acknowledged write, and one that meets a crash no confirmed write. Planned operations must
-//! also leave no primary with keys of another primary's slots.
+//! No two nodes may accept writes for the same slot. Planned operations alone must lose no acknowledged write, and must
+//! leave no primary with keys of another primary's slots. With a crash, no confirmed write may be lost.
 
 use super::deployment::{Deployment, NODE_TIMEOUT_MS, SHARDS};
 use super::setting;
@@ -13,12 +12,12 @@ const SOURCE_REPLICA: usize = SOURCE + SHARDS;
 const TARGET_REPLICA: usize = TARGET + SHARDS;
 
 const QUICK_MS: u64 = 200;
-/// Longer than a restarted primary waits in any case, and too short for a failover.
+/// Longer than the start delay of a restarted primary, but too short for a failover.
 const STALL_MS: u64 = NODE_TIMEOUT_MS * 5 / 8;
 /// Long enough for a failover.
 const LONG_MS: u64 = NODE_TIMEOUT_MS * 3 / 2;
 
-/// Ticks are a millisecond for this long after anything has happened, and `IDLE_TICK_MS` otherwise.
+/// After each change, ticks last 1 ms for this long. Otherwise they last `IDLE_TICK_MS`.
 const BUSY_MS: u64 = 40;
 const IDLE_TICK_MS: u64 = 50;
 const MAX_HISTORY_MS: u64 = 20 * NODE_TIMEOUT_MS;
@@ -27,7 +26,7 @@ const MAX_HISTORY_MS: u64 = 20 * NODE_TIMEOUT_MS;
 enum Act {
     Migrate,
     Failover(usize),
-    /// SIGTERM, and a start soon after the end.
+    /// SIGTERM, and a restart soon after the exit.
     Stop(usize),
     Load {
         host: usize,
@@ -56,7 +55,7 @@ impl Act {
 
 struct History {
     deployment: Deployment,
-    /// Hosts that are down or stalled, and when that ends.
+    /// Hosts that are down or stalled, each with the end time of its outage.
     outages: Vec<(usize, u64)>,
 }
 
@@ -80,7 +79,7 @@ impl History {
         }
     }
 
-    /// Ends the outages that are due. A host that has ended without one starts again soon.
+    /// Ends the outages that are due. A host that has exited without a scheduled outage is restarted soon.
     fn recover(&mut self) {
         let (now_ms, deployment) = (self.deployment.world.now_ms, &mut self.deployment);
         for host in 0..deployment.world.hosts.len() {
@@ -97,7 +96,7 @@ impl History {
     }
 }
 
-/// Runs an operation, with `faults` after `step` of its steps. False if it has fewer steps.
+/// Runs an operation and injects `faults` after `step` steps. Returns false if the operation has fewer steps.
 fn run(seed: u64, hosts: usize, operation: Act, faults: &[Act], step: usize) -> bool {
     let mut history = History { deployment: Deployment::new(seed, hosts), outages: Vec::new() };
     let began_ms = history.deployment.world.now_ms;
@@ -158,7 +157,7 @@ fn run_at_every_step(hosts: usize, operation: Act, faults: impl Iterator<Item = 
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
-/// What can happen to a primary and its replica.
+/// Returns the faults that can hit a primary and its replica.
 fn faults_of_shard(primary: usize) -> impl Iterator<Item = Vec<Act>> {
     let replica = primary + SHARDS;
     let of_host = |host| {

@@ -1,7 +1,9 @@
-//! A model of the gossip of Redis 7, as a yardstick at sizes that cannot be run. `../README.md` compares it with real clusters.
+//! A model of Redis 7's gossip, as a baseline for cluster sizes too large to run.
 //!
-//! Ten times a second, a node pings those whose last PONG is older than half the node timeout, and once a second the stalest of five random nodes. A heartbeat
-//! names a tenth of the nodes with the second of their last PONG, which the receiver adopts, and all suspects. The network has no delay and clocks agree.
+//! Ten times per second, a node pings the peers whose last PONG is older than half the node timeout. Once per second it
+//! pings the stalest of five random peers. A heartbeat lists all suspects, and a tenth of the nodes with the time of
+//! their last PONG in seconds, which the receiver adopts. The network has no delay and clocks agree. `../README.md`
+//! compares the model with real clusters.
 
 use super::{Figures, Traffic};
 use crate::types::dice::Dice;
@@ -15,16 +17,17 @@ const MEAN_ELECTION_MS: u64 = 750 + TICK_MS;
 struct Model {
     timeout_ms: u64,
     now_ms: u64,
-    /// What each node holds for the time of each node's last PONG; `None` if it does not know the node.
+    /// Each node's record of every other node's last PONG time. `None` if it does not know that node.
     pongs: Vec<Vec<Option<u64>>>,
-    /// When node 0 was killed, and for each node which voters have reported it. The first half of the nodes vote.
+    /// When node 0 was killed. `reports` lists, per node, the voters that have reported it. The first half of the nodes
+    /// are voters.
     killed_ms: Option<u64>,
     reports: Vec<Vec<usize>>,
     traffic: Traffic,
     dice: Dice,
 }
 
-/// The mean of several runs, as the times vary.
+/// Returns the mean of several runs, because the times vary.
 pub fn measure(nodes: usize, timeout_ms: u64, runs: u64) -> Figures {
     let mut figures = Figures::default();
     for seed in 0..runs {
@@ -46,7 +49,7 @@ pub fn measure(nodes: usize, timeout_ms: u64, runs: u64) -> Figures {
         figures.idle_ms = model.run_until(|model| model.now_ms >= 8 * timeout_ms);
         figures.idle = model.traffic;
 
-        // The last node joins anew, through node 0.
+        // The last node rejoins through node 0.
         let last = nodes - 1;
         (1..last).for_each(|node| (model.pongs[node][last], model.pongs[last][node]) = (None, None));
         figures.join_ms += model

@@ -1,4 +1,4 @@
-//! Particular histories, with bounds in simulated time.
+//! Scripted cluster scenarios, with limits in simulated time.
 
 use super::world::World;
 use crate::cluster::Event;
@@ -17,7 +17,7 @@ fn serves(world: &World, host: usize) -> bool {
     world.machine(host).myself().is_voter() && world.machine(host).state.is_ok
 }
 
-/// Three shards, formed by commands, with names in CLUSTER MEET and with colliding epochs.
+/// Forms three shards by commands, with host names in CLUSTER MEET and with colliding epochs.
 fn formed(nodes: usize) -> World {
     let mut world = World::new(1, TIMEOUT_MS);
     for _ in 0..nodes {
@@ -153,7 +153,7 @@ fn a_primary_that_was_replaced_during_a_stall_or_its_load_does_not_serve() {
     for is_loading in [false, true] {
         let mut world = cluster(1, 6, 3);
         if is_loading {
-            // Without replicas in its file it does not take the load for a stall.
+            // Without replicas in its nodes.conf, the node does not mistake the load for a stall.
             let replica = world.id(3).to_string();
             world.kill(0);
             let lines = world.hosts[0].disk.as_ref().unwrap().lines().filter(|line| !line.starts_with(&replica));
@@ -184,7 +184,7 @@ fn a_promotion_that_was_not_saved_is_recovered() {
 
 #[test]
 fn the_names_of_meet_suffice_when_all_addresses_change() {
-    // To addresses of each other, and to new ones.
+    // First to each other's addresses, then to unused ones.
     for shift in [1, 100] {
         let mut world = formed(12);
         (0..12).for_each(|host| world.kill(host));

@@ -1,6 +1,7 @@
-//! Hosts with a machine, a disk and a clock each, and the network between them. It does what the driver does, with the same bytes.
+//! The simulated hosts, each with a state machine, a disk and a clock, and the network between them.
 //!
-//! Links behave like TCP: ordered, delayed by a lost packet, held up by a partition, reset when one end is gone.
+//! It replaces the production driver and uses the real wire format. Links behave like TCP: they are ordered, delayed by
+//! packet loss, blocked by a partition, and reset when one end is gone.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
@@ -26,21 +27,21 @@ pub struct Host {
     pub address: u32,
     /// Hosts on different sides cannot reach each other.
     pub side: usize,
-    /// Like SIGSTOP.
+    /// Whether the process is suspended, as by SIGSTOP.
     pub is_stalled: bool,
     pub offset: u64,
-    /// As a replica: its primary has restarted without data, and it has not been told to copy one since.
+    /// On a replica: its primary has restarted without data, and no primary has been chosen since.
     pub refuses_primary: bool,
-    /// The machine has chosen a primary, which is copied even if it is empty.
+    /// Whether the machine has chosen a primary, which is then copied even if it is empty.
     pub has_chosen_primary: bool,
     pub are_writes_paused: bool,
     pub may_leave: bool,
-    /// The slots whose keys the machine has ordered removed.
+    /// The slots of each [`Action::DropSlots`] so far.
     pub dropped: Vec<SlotSet>,
-    /// Its clock: milliseconds in a true second, and how far it is ahead.
+    /// The clock's milliseconds per real second. `skew_ms` is how far the clock is ahead.
     rate: u64,
     skew_ms: u64,
-    /// Counts crashes. What was on its way to an earlier process is not delivered.
+    /// The number of crashes. Messages in flight to an earlier process are not delivered.
     life: u32,
     wake_ms: u64,
     pub is_saving: bool,
@@ -54,7 +55,7 @@ struct Peer {
     host: usize,
     life: u32,
     link: LinkId,
-    /// When the last packet to it arrives.
+    /// The arrival time of the last packet sent to this peer.
     arrival_ms: u64,
 }
 
@@ -62,7 +63,7 @@ enum What {
     Wake,
     Saved(Option<String>),
     WritesPaused,
-    /// Happens to the host that connects.
+    /// Delivered to the connecting host.
     Connect(LinkId),
     Data(LinkId, Bytes),
     Lost(LinkId),
@@ -81,25 +82,27 @@ pub struct World {
     pub announces_names: bool,
     pub loss_percent: usize,
     pub max_save_ms: usize,
-    /// Off where no later file is read: at 1000 nodes, making their text takes most of the time.
+    /// Whether nodes.conf is generated. Off if it is never read again, because at 1000 nodes that takes most of the
+    /// time.
     pub writes_files: bool,
-    /// The caller runs slot migrations, and so reports [`Event::Drained`].
+    /// Whether the caller runs slot migrations, and therefore reports [`Event::Drained`] itself.
     pub has_migrations: bool,
-    /// As in the driver, other nodes hear of a change only when it is saved. Off, the disk is slower than the driver waits.
+    /// Whether bus messages wait until a change is saved, as in the driver. Off models a disk slower than the driver's
+    /// limit.
     pub holds_bus: bool,
-    /// The nodes that [`World::populate`] has made.
+    /// The IDs of the nodes created by [`World::populate`].
     pub ids: Vec<NodeId>,
-    /// How many slots [`World::populate`] assigns. Histories with few are quicker.
+    /// How many slots [`World::populate`] assigns. Fewer slots make histories faster.
     pub slots: u16,
     pub now_ms: u64,
     pub dice: Dice,
     pub traffic: super::Traffic,
     max_connect_ms: usize,
     queue: BTreeMap<u64, VecDeque<Delivery>>,
-    /// What a partition or a stall holds up, in order.
+    /// The deliveries blocked by a partition or a stall, in order.
     held: VecDeque<Delivery>,
     last_link: u64,
-    /// What each primary has ever taken itself to own, by epoch.
+    /// All slots that each primary has ever considered its own, by epoch.
     claims: BTreeMap<u64, Vec<(usize, Ranges)>>,
 }
 
@@ -139,7 +142,7 @@ impl World {
         }
     }
 
-    /// Its clock is up to 2% fast or slow, and up to a minute ahead.
+    /// Adds a host whose clock runs up to 2% fast or slow and is up to a minute ahead.
     pub fn add_host(&mut self) -> usize {
         let (rate, skew_ms) = (980 + self.dice.below(41) as u64, self.dice.below(60_000) as u64);
         self.hosts.push(Host { address: self.hosts.len() as u32, offset: 1, rate, skew_ms, ..Host::default() });
@@ -229,7 +232,7 @@ impl World {
         }
     }
 
-    /// Like kill -9: a save in progress is lost.
+    /// Kills the host as with kill -9. A save in progress is lost.
     pub fn kill(&mut self, host: usize) {
         self.hosts[host].machine = None;
         self.reset_links(host);
@@ -245,7 +248,7 @@ impl World {
         }
     }
 
-    /// Changes sides or stalls, and delivers what can now get through.
+    /// Changes partition sides or stalls, and delivers the messages that this unblocks.
     pub fn rearrange(&mut self, mut change: impl FnMut(usize, &mut Host)) {
         self.hosts.iter_mut().enumerate().for_each(|(index, host)| change(index, host));
         std::mem::take(&mut self.held).into_iter().for_each(|delivery| self.deliver(delivery));
@@ -277,7 +280,7 @@ impl World {
         self.now_ms = end_ms;
     }
 
-    /// Returns how long it took, to a multiple of `step_ms`.
+    /// Runs until `condition` holds. Returns the elapsed time, a multiple of `step_ms`.
     #[track_caller]
     pub fn run_until(&mut self, step_ms: u64, condition: impl Fn(&World) -> bool) -> u64 {
         let start_ms = self.now_ms;
@@ -290,13 +293,13 @@ impl World {
         self.now_ms - start_ms
     }
 
-    /// For the message of a failed check.
+    /// Formats the node tables for an assertion message.
     pub fn tables(&self) -> String {
         let tables = self.running().take(12).map(|machine| format!("{:.3000}\n", machine.nodes_conf()));
         format!("at {} ms\n{}", self.now_ms, tables.collect::<String>())
     }
 
-    /// Runs until the cluster is up everywhere, and every node sees every running node as that sees itself.
+    /// Runs until the cluster is up everywhere and all nodes agree with each running node's view of itself.
     #[track_caller]
     pub fn converge(&mut self, step_ms: u64) -> u64 {
         self.run_until(step_ms, |world| {
@@ -478,7 +481,7 @@ impl World {
         }
     }
 
-    /// The invariant: no slot has two owners in one epoch, not even at different times.
+    /// Asserts that no slot has two owners in one epoch, even at different times.
     fn check_claim(&mut self, host: usize) {
         let myself = self.machine(host).myself();
         let (epoch, claim) = (myself.config_epoch, (host, myself.slots.clone()));

@@ -1,4 +1,4 @@
-//! From frames to messages. `None` means that the frame is invalid.
+//! Decodes cluster bus frames. A result of `None` means that the frame is invalid.
 
 use super::*;
 use crate::cluster::limits::{MAX_CONTROL_FRAME_BYTES, MAX_CORES, MAX_EPOCH, MAX_FRAME_BYTES};
@@ -6,7 +6,7 @@ use crate::cluster::node::{Direction, clean_name};
 use crate::commands::c_string;
 use crate::slots::{CoreEndpoint, SLOTS};
 
-/// The length of the frame at the start of `input`, once enough of it has arrived to tell.
+/// Returns the length of the frame at the start of `input`, or `None` until its prefix has arrived.
 pub fn frame_length(input: &[u8]) -> Result<Option<usize>, &'static str> {
     let Some(prefix) = input.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let length = u32::from_be_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]) as usize;
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
         Ranges::checked((0..count).map(|_| Some((self.u16()?, self.u16()?))).collect::<Option<_>>()?)
     }
 
-    /// With the number of extensions.
+    /// Reads the header. Also returns the number of extensions.
     fn header(&mut self, port: u16) -> Option<(Header, u16)> {
         let (current_epoch, config_epoch, offset) = (self.epoch()?, self.epoch()?, self.u64()?);
         let (sender, slots) = (self.id()?, self.slots()?);
@@ -193,7 +193,7 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    /// Their ranges follow each other and cover all slots.
+    /// Reads the per-shard endpoints. Their slot ranges must be consecutive and cover all slots.
     fn cores(&mut self) -> Option<Vec<CoreEndpoint>> {
         let mut cores = Vec::new();
         let mut start = 0;

@@ -1,11 +1,11 @@
-//! From messages to frames.
+//! Encodes cluster bus messages as frames.
 
 use bytes::{BufMut, Bytes};
 
 use super::*;
 use crate::cluster::node::Direction;
 
-/// The message in the best form that the dialect has, without the extensions that it lacks.
+/// Encodes a message in the most compact form that `dialect` supports, omitting extensions that it does not know.
 pub fn encode(header: &Header, body: &Body<'_>, dialect: Dialect) -> Bytes {
     let (kind, entries) = match body {
         Body::Heartbeat(kind, heartbeat) => (*kind, heartbeat.gossip.len() as u16),
@@ -78,7 +78,7 @@ impl Frame {
         self.out.into()
     }
 
-    /// Returns the position of the number of extensions.
+    /// Writes the header. Returns the position of the extension count.
     fn header(&mut self, header: &Header) -> usize {
         for number in [header.current_epoch, header.config_epoch, header.offset] {
             self.out.put_u64(number);
@@ -109,7 +109,7 @@ impl Frame {
         }
     }
 
-    /// Filled with zeros to `width`, or in the compact form preceded by its length.
+    /// Writes a text field: zero-padded to `width`, or length-prefixed in the compact form.
     fn field(&mut self, text: &[u8], width: usize) {
         if self.is_compact {
             self.out.put_u8(text.len() as u8);

@@ -1,18 +1,22 @@
-//! The messages of the cluster bus, and their bytes.
+//! The messages of the cluster bus and their wire format.
 //!
-//! Every frame begins with 16 bytes: `RCmb`, length, version, port, type, number of gossip entries. The top bits of the type select one of four forms.
+//! Every frame begins with 16 bytes: `RCmb`, length, version, port, type, number of gossip entries. The top bits of the
+//! type select one of four forms.
 //!
 //! | form | understood by | after the 16 bytes |
 //! |---|---|---|
 //! | standard | all | the rest of a header of 2256 bytes, then the body |
 //! | light | Valkey, Basalt | the body of a PUBLISH or PUBLISHSHARD |
 //! | compact | Basalt | the standard message with slots as ranges and without padding |
-//! | beat | Basalt | a replication offset: a PING or PONG that says that nothing else has changed |
+//! | beat | Basalt | a replication offset: a PING or PONG for when nothing else has changed |
 //!
-//! Basalt nodes recognise each other by a [`Mark`] in reserved bytes of the standard header, which Redis and Valkey do not read.
+//! Basalt nodes recognise each other by a [`Mark`] in reserved bytes of the standard header, which Redis and Valkey do
+//! not read.
 //!
-//! Guarantee: [`decode`] accepts a frame only if its length is exactly that of its contents, and its IDs, slots and epochs are in range. The names that it
-//! returns can be written to nodes.conf and to the log as they are.
+//! Invariants
+//! - [`decode`] accepts a frame only if its length matches its contents exactly, and its IDs, slots and epochs are in
+//!   range.
+//! - Decoded names are safe to write to nodes.conf and to the log.
 
 mod decode;
 mod encode;
@@ -27,12 +31,13 @@ const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 const PREFIX_BYTES: usize = 16;
 const IP_BYTES: usize = 46;
-/// The reserved bytes of the header before the mark. Redis and Valkey take new fields from this end.
+/// The reserved header bytes before the mark. Redis and Valkey allocate new fields from this end.
 const RESERVED_BYTES: usize = 14;
-/// The last byte is the version of the compact form: nodes of different versions use the standard form with each other.
+/// The mark's signature. Its last byte is the version of the compact form. Nodes with different versions use the
+/// standard form with each other.
 const MARK: &[u8; 4] = b"BSL1";
 
-/// With more ranges than this the bitmap is shorter, and the compact form uses it too.
+/// With more ranges than this, the bitmap is shorter, so the compact form uses it too.
 const MAX_LISTED_RANGES: usize = 512;
 
 const LIGHT: u16 = 0x8000;
@@ -60,7 +65,7 @@ pub mod flag {
 pub mod option {
     /// The sender has paused writes for a manual failover: its offset is final.
     pub const PAUSED: u8 = 1;
-    /// Vote although the primary has not failed.
+    /// Requests a vote although the primary has not failed.
     pub const FORCE_VOTE: u8 = 1 << 1;
     pub const EXTENSIONS: u8 = 1 << 2;
 }
@@ -70,19 +75,19 @@ mod extension {
     pub const HUMAN_NAME: u16 = 1;
     pub const FORGOTTEN: u16 = 2;
     pub const SHARD: u16 = 3;
-    /// From here on Valkey's numbers. In Redis 8, number 4 is the internal secret.
+    /// This and the following numbers are Valkey's. In Redis 8, number 4 is the internal secret.
     pub const CLIENT_IPV4: u16 = 4;
     pub const CLIENT_IPV6: u16 = 5;
     pub const CLIENT_PORT: u16 = 6;
     pub const CLIENT_TLS_PORT: u16 = 7;
     pub const ZONE: u16 = 8;
-    /// From here on in the compact form only.
+    /// This and the following extensions exist only in the compact form.
     pub const CORES: u16 = 0x100;
     pub const OPEN_SLOTS: u16 = 0x101;
     pub const VOLATILE: u16 = 0x102;
 }
 
-/// The types of messages.
+/// Message types.
 pub mod kind {
     pub const PING: u16 = 0;
     pub const PONG: u16 = 1;
@@ -95,7 +100,7 @@ pub mod kind {
     pub const MANUAL_FAILOVER: u16 = 8;
     pub const MODULE: u16 = 9;
     pub const PUBLISH_SHARD: u16 = 10;
-    /// Their names in CLUSTER INFO.
+    /// The names of the message types in CLUSTER INFO.
     pub const NAMES: [&str; 11] = [
         "ping",
         "pong",
@@ -111,15 +116,16 @@ pub mod kind {
     ];
 }
 
-/// The type of a frame, without its form.
+/// Returns a frame's message type, without the form bits.
 pub fn kind_of(frame: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(*frame.get(12..)?.first_chunk()?) & !(LIGHT | COMPACT | BEAT))
 }
 
-/// What a peer understands. Each dialect includes those before it.
+/// The protocol version that a peer understands. Each dialect includes the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dialect {
-    /// Knows the host name and logs a warning for any other extension. Assumed until a peer shows more.
+    /// Knows only the host name extension and logs a warning for any other. Assumed until the peer shows a newer
+    /// dialect.
     #[default]
     Redis70,
     Redis72,
@@ -129,27 +135,28 @@ pub enum Dialect {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// Random, and different after each start.
+    /// A random number that changes with each start of the process.
     pub incarnation: u32,
-    /// Counts the changes of the sender's state. It orders messages that overtake each other on the two links of a pair.
+    /// Counts changes of the sender's state. It orders messages that overtake each other on the two links between a
+    /// pair of nodes.
     pub revision: u32,
-    /// A digest of the IDs that the sender knows.
+    /// A digest of the node IDs that the sender knows.
     pub members: u32,
 }
 
-/// Where a node listens.
+/// A node's IP address and ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Address {
     /// Empty if unknown. `cluster-announce-ip` may also be a host name.
     pub ip: String,
-    /// For clients: the TLS port if the bus uses TLS, else the plain port.
+    /// The client port: the TLS port if the bus uses TLS, otherwise the plain port.
     pub port: u16,
-    /// The other of the two, or 0.
+    /// The other client port (plain or TLS), or 0.
     pub second_port: u16,
     pub bus_port: u16,
 }
 
-/// What the sender says of itself. A replica gives the slots and the configuration epoch of its primary.
+/// The sender's description of itself. A replica reports its primary's slots and configuration epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub sender: NodeId,
@@ -165,7 +172,7 @@ pub struct Header {
     pub mark: Option<Mark>,
 }
 
-/// What the sender says of another node.
+/// The sender's description of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gossip {
     pub id: NodeId,
@@ -181,9 +188,9 @@ pub struct Heartbeat {
     pub gossip: Vec<Gossip>,
     pub profile: Profile,
     pub shard: Option<NodeId>,
-    /// Nodes to forget, and for how many seconds.
+    /// Blacklisted nodes, each with the remaining time in seconds.
     pub forgotten: Vec<(NodeId, u64)>,
-    /// From a primary to its replicas.
+    /// The open slots. Only sent by a primary to its replicas.
     pub open_slots: Option<OpenSlots>,
 }
 
@@ -207,7 +214,7 @@ pub enum Body<'a> {
         epoch: u64,
         slots: Ranges,
     },
-    /// MFSTART. Between Basalt nodes it also goes from a primary to a replica, as the request to take over.
+    /// MFSTART. Between Basalt nodes, a primary also sends it to ask a replica to take over.
     ManualFailover,
 }
 
@@ -224,12 +231,12 @@ pub enum Packet<'a> {
         kind: u16,
         offset: u64,
     },
-    /// MODULE, or a type or version that is not known.
+    /// MODULE, or an unknown type or version.
     Ignored,
 }
 
 impl Header {
-    /// The dialect of the sender of a heartbeat.
+    /// Returns the dialect of a heartbeat's sender.
     pub fn dialect(&self, heartbeat: &Heartbeat) -> Dialect {
         // Redis 7.0 sets the option only together with a host name, later versions always.
         let offers_extensions = self.options & option::EXTENSIONS != 0 && heartbeat.profile.hostname.is_empty();
