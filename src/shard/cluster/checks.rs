@@ -1,9 +1,11 @@
-//! Where commands are held against the topology.
+//! Checks commands against the cluster topology, to decide whether they run here or are redirected.
 //!
-//! A command is checked when it arrives, by its slot alone, and again where it runs, under its locks: the topology may have changed since, and only
-//! there is it known which keys of an open slot are present. A block or a script is judged when it begins. After that only the loss of its slot stops it:
-//! a script is undone and judged again; what cannot be undone (a block, a script that has the whole node) has its further writes refused,
-//! and an error replaces its reply.
+//! A command is checked on arrival, by its slot alone, and again under its locks where it runs. The topology may have
+//! changed in between, and only that shard knows which keys of an open slot are present.
+//!
+//! A MULTI block or a script is checked when it begins. After that only the loss of its slot stops it. A script is then
+//! rolled back and checked again. A block, or a script that has locked the whole node, cannot be rolled back: its
+//! further writes are refused and an error replaces its reply.
 
 use std::rc::Rc;
 
@@ -26,14 +28,14 @@ use crate::transaction::checkout::for_each_claim;
 const OTHER_SLOT: Error = Error::text("ERR Script attempted to access keys that do not hash to the same slot");
 const SLOT_LOST: Error = Error::text("ERR This node lost a slot while the script was writing to it");
 
-/// What the commands of a running script are held against.
+/// The slot state against which a running script's commands are checked.
 pub struct ScriptSlots {
-    /// As of its start, so that a slot that is opened meanwhile does not stop it halfway.
+    /// The topology at the script's start, so that a slot opened meanwhile does not stop it halfway.
     view: Rc<View>,
     routing: Routing,
-    /// Of its declared keys, or else of the first one that it has touched.
+    /// The slot of the declared keys, or else of the first key accessed.
     slot: Option<u16>,
-    /// Of its first write, and of writes to other slots.
+    /// The slot of the first write. `also_written` holds the other slots written to.
     written: Option<u16>,
     also_written: Option<Box<SlotSet>>,
     pub may_cross: bool,
@@ -45,7 +47,7 @@ type Use<'a> = (CommandId, Args<'a>, usize);
 impl Shard {
     // On arrival
 
-    /// As [`Shard::execute_command`], in cluster mode.
+    /// The cluster mode variant of [`Shard::execute_command`].
     #[inline(never)]
     pub(in crate::shard) fn execute_in_cluster(
         &mut self,
@@ -71,7 +73,7 @@ impl Shard {
         step
     }
 
-    /// Redirects a command or lets it wait. `None`: it goes on.
+    /// Redirects or delays a command. Returns `None` if it may run.
     #[inline(never)]
     fn route(
         &mut self,
@@ -118,9 +120,9 @@ impl Shard {
         self.cluster.view.serves_reads(slot, routing) && !self.commands.get(id).flags.has(Flags::WRITE)
     }
 
-    // Where it runs
+    // At execution
 
-    /// A data command, with its keys at hand.
+    /// Checks a data command on the shard that holds its keys.
     #[inline]
     pub(in crate::shard) fn check_call(&mut self, call: &Call, args: &Args<'_>) -> Outcome {
         let is_served = |slot| self.cluster.view.serves_all(slot) || self.is_replica_read(call.id, slot, call.routing);
@@ -139,7 +141,7 @@ impl Shard {
         sort::check_slots(command.name, &used.1)
     }
 
-    /// A command of a block or a script that has begun, perhaps ticks ago.
+    /// Checks a command inside a running block or script, which may have begun several ticks ago.
     fn check_in_block(&self, id: CommandId, args: &Args<'_>, routing: Routing) -> Outcome {
         let command = self.commands.get(id);
         if command.flags.has(Flags::WRITE) {
@@ -158,17 +160,17 @@ impl Shard {
         Some(owner.map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
     }
 
-    /// Whether writes that a block or a task has made to this slot still count.
+    /// Fails with a redirection if the slot that a block or a task has written to is lost.
     pub(in crate::shard) fn check_slot_kept(&self, slot: u16, routing: Routing) -> Outcome {
         self.loss_of(slot).map_or(Ok(()), |redirect| Err(self.redirection(redirect, routing)))
     }
 
-    /// The slot of a block's keys, if this node takes writes to it.
+    /// Returns the slot of a block's keys, if this node accepts writes to it.
     pub(in crate::shard) fn writable_slot(&self, batch: &Batch) -> Option<u16> {
         self.demand_of_block(batch).ok()?.slot.filter(|slot| self.cluster.view.takes_writes(*slot))
     }
 
-    /// A block that is about to run, with its keys at hand.
+    /// Checks a block that is about to run, on the shard that holds its keys.
     pub(in crate::shard) fn check_block_slot(&mut self, batch: &Batch, traits: Traits) -> Outcome {
         let Some(first) = batch.requests.first().filter(|first| !first.origin.applied) else { return Ok(()) };
         let demand = self.demand_of_block(batch).map(|demand| demand.with(traits));
@@ -176,18 +178,19 @@ impl Shard {
         self.check(demand, first.origin.routing, uses)
     }
 
-    /// Whether the verdict on a block depends on which of its keys are present.
+    /// Whether a block's keys are in an open slot, so that its routing depends on which of them are present.
     pub(in crate::shard) fn is_in_open_slot(&self, batch: &Batch) -> bool {
         self.demand_of_block(batch).is_ok_and(|demand| demand.slot.is_some_and(|slot| self.is_open(slot)))
     }
 
-    /// Whether a slot moves key by key.
+    /// Whether a slot is being migrated key by key.
     pub(in crate::shard) fn is_open(&self, slot: u16) -> bool {
         let topology = self.cluster.topology();
         topology.migrating.contains_key(&slot) || topology.importing.contains_key(&slot)
     }
 
-    /// Whether a blocked command may go on waiting. Not in a cluster that is down: the write that it waits for cannot come.
+    /// Checks that a blocked command may keep waiting. It may not while the cluster is down, because no write can
+    /// unblock it.
     pub(in crate::shard) fn check_blocked(&self, client: &Client) -> Outcome {
         let Some(blocked) = client.blocked.as_ref().filter(|blocked| !blocked.keys.is_empty()) else { return Ok(()) };
         let view = &self.cluster.view;
@@ -202,7 +205,7 @@ impl Shard {
 
     // Scripts
 
-    /// A script that is about to run on its own, with its declared keys at hand.
+    /// Checks a script that is about to run outside a block, on the shard that holds its declared keys.
     pub(in crate::shard) fn check_script(
         &mut self,
         id: CommandId,
@@ -225,7 +228,7 @@ impl Shard {
         }
     }
 
-    /// A command that a script calls, with its keys at hand.
+    /// Checks a command called by a script, on the shard that holds its keys.
     pub(in crate::shard) fn check_script_call(&mut self, script: &mut ScriptSlots, used: Use<'_>) -> Outcome {
         let command = self.commands.get(used.0);
         let slot = Demand::of(command, &used.1).and_then(|demand| {
@@ -244,8 +247,8 @@ impl Shard {
         }
     }
 
-    /// Fails if a slot that a suspended script has written to is lost. The error is a redirection only if the script may
-    /// be run again: it has written to no other slot.
+    /// Fails if a slot that a suspended script has written to is lost. The error is a redirection only if the script is
+    /// safe to retry, that is, if it has written to no other slot.
     pub(in crate::shard) fn check_script_writes(&self, script: &ScriptSlots) -> Outcome {
         let Some(first) = script.written else { return Ok(()) };
         match &script.also_written {
@@ -255,7 +258,7 @@ impl Shard {
         }
     }
 
-    // For all of them
+    // Shared helpers
 
     fn demand_of_block(&self, batch: &Batch) -> Result<Demand, Redirect> {
         let mut commands =
@@ -313,13 +316,15 @@ impl Shard {
 }
 
 impl fanout::Call {
-    /// What a command is answered that the node's state has refused: a node that has just become a replica says MOVED, not READONLY.
+    /// Returns a redirection if one applies, and otherwise `refusal`. A node that has just become a replica thus
+    /// answers MOVED, not READONLY.
     pub fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {
         let check = |shard: &mut Shard| shard.check_in_block(id, &self.args(), self.routing).err();
         self.here(|shard, _| if shard.gates.cluster { check(shard) } else { None }).unwrap_or(refusal)
     }
 
-    /// The check of a command that runs as a task: to be called under its locks, on a core that has its keys at hand.
+    /// Returns the slot check for a command that runs as a task. Call it under the command's locks, on a shard that
+    /// holds its keys.
     pub fn slot_check(&self, id: CommandId) -> impl FnOnce(&mut Shard) -> Outcome + Send + use<> {
         let is_checked = self.here(|shard, _| shard.gates.cluster) && !self.applied;
         let args = is_checked.then(|| self.args().to_owned());

@@ -1,5 +1,7 @@
-//! A core's part in atomic slot migration (see [`crate::cluster::migration`]): it reads parts of an export, runs the commands of an import, and hides
-//! the imported keys. Those neither expire nor are evicted: the source says when they go.
+//! A shard's part in atomic slot migration (see [`crate::cluster::migration`]).
+//!
+//! The shard reads the parts of an export, runs the commands of an import, and hides the imported keys. Those keys
+//! neither expire nor are evicted: the source sends their deletions.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -21,18 +23,18 @@ use crate::shard::{Hold, Shard, ShardIo};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode};
 
-/// How soon a core looks again at work that it could not do.
+/// The delay before a shard retries work that it could not do.
 const RETRY: Duration = Duration::from_millis(1);
-/// How long imported commands wait for eviction to make room. After that, only imported keys are taken to be left.
+/// How long imported commands wait for eviction to free memory. After that, only imported keys are assumed to remain.
 const EVICTION_PATIENCE: Duration = Duration::from_secs(1);
-/// How often the importing slots are named in the journal, for replicas and files that have begun since.
+/// How often the importing slots are logged again, for replicas and files that have started since.
 const NOTE_INTERVAL_MS: u64 = 1000;
 
-/// From the replication executor. `task` comes back in the [`Report`].
+/// An order from the control executor. `task` is echoed in the [`Report`].
 pub enum MigrationOrder {
-    /// The slots whose keys are hidden from now on.
+    /// Replaces the set of slots whose keys are hidden.
     Hide(SlotSet),
-    /// To the first shard: removes the keys of these slots on all cores.
+    /// Removes the keys of these slots on all shards. Sent to the first shard.
     Purge {
         task: u64,
         slots: SlotSet,
@@ -47,9 +49,9 @@ pub enum MigrationOrder {
     },
 }
 
-/// To the replication executor.
+/// A message to the control executor.
 pub enum Report {
-    /// A command for the driver, by the name of its subcommand.
+    /// A client's command for the driver. `name` is the subcommand.
     Command {
         name: &'static str,
         args: Box<OwnedArgs>,
@@ -59,7 +61,7 @@ pub enum Report {
     Purged {
         task: u64,
     },
-    /// `None`: the slot has gone to another core.
+    /// The requested part, or `None` if its slot has moved to another shard.
     Read {
         task: u64,
         part: Option<Box<Part>>,
@@ -77,7 +79,7 @@ pub enum Report {
 #[derive(Default)]
 pub struct Importing {
     pub slots: Option<SlotSet>,
-    /// When they are next named in the journal; only on the first shard.
+    /// When the slots are next logged. Only set on the first shard.
     note_at_ms: Option<u64>,
 }
 
@@ -92,7 +94,7 @@ impl Importing {
     }
 }
 
-/// Passes a command on to the driver.
+/// Forwards a command to the migration driver.
 pub async fn command(call: Rc<Call>, name: &'static str) -> Result<Out, Error> {
     if !call.here(|shard, _| shard.config.cluster_enabled) {
         return Err(NOT_ENABLED);
@@ -102,7 +104,7 @@ pub async fn command(call: Rc<Call>, name: &'static str) -> Result<Out, Error> {
     asked.await.ok_or(SHUTTING_DOWN)?
 }
 
-/// TRIMSLOTS, with which a Redis tells its replicas to remove the keys of slots.
+/// TRIMSLOTS, which a Redis primary sends to make its replicas remove the keys of slots.
 pub async fn trim_slots(call: Rc<Call>) -> Result<Out, Error> {
     let slots = requests::trim_slots(&call.args())?;
     call.here(|shard, _| {
@@ -133,7 +135,7 @@ impl Shard {
                     Err(error) => error,
                 }
             }
-            // As in Valkey: no capability is known, and there is no reply.
+            // As in Valkey, there is no reply. No capabilities are defined.
             Some(Word::Capa) => return,
             Some(word) => Error::with(format!(
                 "ERR CLUSTER SYNCSLOTS {} should only be used by slot migration clients",
@@ -184,12 +186,12 @@ impl Shard {
         keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
     }
 
-    /// Runs imported commands, or gives them back while writers have to wait.
+    /// Runs imported commands, or returns them for a retry while writes must wait.
     fn try_import(&mut self, io: &mut ShardIo, (batch, full_since): Delayed) -> Result<Result<(), String>, Delayed> {
         if self.role() != Role::Primary {
             return Ok(Err("A failover occurred during slot import".to_owned()));
         }
-        // Two nodes that export to each other would wait for each other's pause.
+        // Ignore the migration pause. Otherwise two nodes that export to each other would deadlock.
         if self.pauses.is_paused_beside(Hold::Migration) || !self.may_run_others(io) {
             return Err((batch, None));
         }
@@ -225,7 +227,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Tells replicas and the append-only file which slots are being imported, when that is due.
+    /// Logs the importing slots for replicas and the append-only file, if the note is due.
     pub(in crate::shard) fn note_importing(&mut self) {
         if self.data.importing.note_at_ms.is_none_or(|at_ms| at_ms > self.now_ms)
             || self.pauses.is_paused_beside(Hold::Migration)
@@ -244,21 +246,22 @@ impl Shard {
         }
     }
 
-    /// A command has emptied a database or an importing slot: no import can be completed.
+    /// Fails all imports, after a command has emptied a database or an importing slot.
     pub(in crate::shard) fn fail_imports(&self, io: &mut ShardIo) {
         if self.data.importing.slots.is_some() {
             self.tell_replication(io, Control::Migration(Report::Flushed));
         }
     }
 
-    /// The keys of a database without those that are being imported.
+    /// Returns the number of keys in a database, excluding those being imported.
     pub(in crate::shard) fn visible_keys(&self, db: usize) -> usize {
         let keyspace = &self.data.keyspace;
         let hidden = self.data.importing.slots.iter().flat_map(SlotSet::ranges);
         keyspace.len(db) - hidden.map(|slots| keyspace.count_in_slots(db, slots)).sum::<usize>()
     }
 
-    /// For RANDOMKEY: after a hidden key, a visible one from the slots that follow it.
+    /// Picks a key for RANDOMKEY. If the first pick is hidden, takes a key from a random visible slot or those after
+    /// it.
     pub(in crate::shard) fn random_visible_key(&mut self, db: usize) -> Option<Vec<u8>> {
         let key = self.data.keyspace.random_key(db, self.now_ms)?.to_vec();
         if !self.data.importing.hides(&key) {
@@ -267,17 +270,17 @@ impl Shard {
         let keyspace = &self.data.keyspace;
         let visible = keyspace.slots().difference(self.data.importing.slots.as_ref()?);
         let start = visible.iter().nth(crate::base::random::random_u64() as usize % visible.len().max(1))?;
-        let behind = visible
+        let from_start = visible
             .ranges()
             .filter(|slots| *slots.end() >= start)
             .map(|slots| start.max(*slots.start())..=*slots.end());
-        behind
+        from_start
             .chain(visible.ranges())
             .find_map(|slots| keyspace.live_key_in_slots(db, slots, self.now_ms).map(<[u8]>::to_vec))
     }
 }
 
-/// Imported commands, and since when they wait for memory.
+/// Imported commands, and when they began to wait for memory.
 type Delayed = (Box<Batch>, Option<Instant>);
 
 fn report(core: &Rc<Core<Shard>>, report: Report) {
@@ -287,7 +290,8 @@ fn report(core: &Rc<Core<Shard>>, report: Report) {
     });
 }
 
-/// Runs `work` with all keys of this core locked, until it keeps its input. `None` when the executor is ending.
+/// Runs `work` with all keys of this shard locked, retrying while it returns its input. Returns `None` if the executor
+/// is shutting down.
 async fn locked<I: 'static, R: 'static>(
     core: &Rc<Core<Shard>>,
     mode: Mode,

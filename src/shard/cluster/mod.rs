@@ -1,11 +1,14 @@
-//! What a core does in cluster mode: redirection (`route.rs` decides, `checks.rs` asks), removing the keys of slots, and pub/sub over nodes.
+//! A shard's part in cluster mode: redirection, removing the keys of slots, and pub/sub between nodes.
 //!
-//! Guarantees
-//! - no write runs in a slot that this core knows to be another node's
-//! - what comes from the primary's stream or from the node's files is never redirected
-//! - nobody stays blocked on, or subscribed to, a slot that is gone
+//! `route.rs` holds the redirection rules and `checks.rs` applies them.
 //!
-//! Knows the cluster only as a [`Topology`]. Cores take a new one without a barrier: a command has one slot, and the core that runs it decides.
+//! Invariants
+//! - No write runs in a slot that this shard knows to belong to another node.
+//! - Commands from the primary's stream or the node's files are never redirected.
+//! - No client stays blocked on, or subscribed to, a slot that the node has lost.
+//!
+//! Knows the cluster only as a [`Topology`]. Shards apply a new topology without a barrier: a command has one slot, and
+//! the shard that runs it decides.
 
 mod checks;
 pub mod migration;
@@ -30,16 +33,16 @@ pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster
 
 #[derive(Default)]
 pub(super) struct ClusterPart {
-    /// Shared with the scripts that began under it.
+    /// The current topology, shared with the scripts that started under it.
     view: Rc<route::View>,
-    /// Clients of slots that this node has won, until it has the role of a primary.
+    /// Clients of slots that this node has won, paused until its role changes to primary.
     awaiting_role: Vec<SocketId>,
     pub removal: removal::Removal,
     outgoing: pubsub::Outgoing,
 }
 
 impl ClusterPart {
-    /// Until the first one comes, that of a node without slots.
+    /// Returns the current topology. Before the first update it is that of a node without slots.
     pub fn topology(&self) -> &Arc<Topology> {
         &self.view.topology
     }
@@ -57,12 +60,12 @@ impl Shard {
         }
     }
 
-    /// Whether the slot belongs to this node or its primary. Outside of a cluster all do.
+    /// Whether the slot belongs to this node or its primary. Always true outside cluster mode.
     pub(super) fn serves_slot(&self, slot: u16) -> bool {
         !self.config.cluster_enabled || self.cluster.view.is_of_shard(slot)
     }
 
-    /// The role or the topology has changed: the commands that waited for them to agree are looked at again.
+    /// Resumes the clients that waited for the role and the topology to agree. Called when either changes.
     pub(super) fn release_awaiting_role(&mut self) {
         for socket in std::mem::take(&mut self.cluster.awaiting_role) {
             self.with_connection(socket, |shard, connection| shard.release(&mut connection.client, PauseReason::PAUSE));

@@ -1,8 +1,11 @@
-//! Pub/sub over nodes. What clients and scripts publish travels on the cluster bus, not in the replication stream; keyspace events stay on their node.
+//! Pub/sub between cluster nodes.
 //!
-//! A core hands its messages to the replication executor in their order, once a tick or when a batch is full. Publishers wait while more than
-//! [`UNTAKEN_FOR_BUS`] of this core's batches are on their way there. The other direction has no back pressure, as a bus that is not read would
-//! make this node look failed: beyond [`UNDELIVERED_BUS_BYTES`] messages are dropped.
+//! Messages from clients and scripts travel on the cluster bus, not in the replication stream. Keyspace events stay on
+//! their node.
+//!
+//! A shard sends its messages to the control executor in order, once per tick or when a batch is full. Publishers wait
+//! while more than [`UNTAKEN_FOR_BUS`] of this shard's batches are in flight. Incoming messages have no backpressure,
+//! because a node that stops reading the bus looks failed. Beyond [`UNDELIVERED_BUS_BYTES`] they are dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,22 +22,22 @@ use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, UNDELIVERED_BUS_BYTES, U
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::slots::slot_of;
 
-/// What was published in this tick.
+/// The messages published in this tick.
 #[derive(Default)]
 pub struct Outgoing {
     messages: Vec<Publication>,
     bytes: usize,
 }
 
-/// The replication executor's account of the messages of other nodes that it has handed to the cores.
+/// The control executor's accounting of messages from other nodes that it has passed to the shards.
 #[derive(Default)]
 pub struct BusDeliveries {
     undelivered_bytes: Arc<AtomicUsize>,
-    /// Since the limit was reached.
+    /// The number of messages dropped since the limit was reached.
     dropped: usize,
 }
 
-/// Messages of other nodes. They count as undelivered until this is dropped.
+/// Messages from other nodes. They count as undelivered until this value is dropped.
 pub struct BusMessages {
     messages: Vec<Publication>,
     bytes: usize,
@@ -42,7 +45,8 @@ pub struct BusMessages {
 }
 
 impl BusDeliveries {
-    /// `None` if the cores are too far behind; then until they have delivered half.
+    /// Accepts messages for delivery. Returns `None` once the backlog exceeds the limit, and until it has fallen to
+    /// half.
     pub fn admit(&mut self, messages: Vec<Publication>) -> Option<Arc<BusMessages>> {
         let limit = if self.dropped == 0 { UNDELIVERED_BUS_BYTES } else { UNDELIVERED_BUS_BYTES / 2 };
         if self.undelivered_bytes.load(Ordering::Relaxed) > limit {
@@ -90,20 +94,21 @@ impl Shard {
         self.gates.cluster && io.untaken(REPLICATION) > UNTAKEN_FOR_BUS
     }
 
-    /// Delivers what was published on other nodes to the subscribers of all cores.
+    /// Delivers messages from other nodes to the subscribers on all shards.
     pub(in crate::shard) fn on_bus_messages(&mut self, io: &mut ShardIo, batch: &Arc<BusMessages>) {
         for Publication { is_sharded, channel, message } in &batch.messages {
             self.publish_now(io, if *is_sharded { Kind::ShardChannel } else { Kind::Channel }, channel, message);
         }
         self.post_publications(io);
-        for core in 0..self.shards() {
-            if io.untaken(core) > 0 {
-                self.notify(io, core, Notice::BusMessagesDelivered(batch.clone()));
+        for shard in 0..self.shards() {
+            if io.untaken(shard) > 0 {
+                self.notify(io, shard, Notice::BusMessagesDelivered(batch.clone()));
             }
         }
     }
 
-    /// Ends the subscriptions to shard channels whose slot is no longer served here. A failover within the shard ends none.
+    /// Ends subscriptions to shard channels whose slot this node has lost. A failover to its own replica or primary
+    /// ends none.
     pub(super) fn end_lost_subscriptions(&mut self, io: &mut ShardIo, before: &View) {
         let now = &self.cluster.view;
         let is_lost = |slot| !now.is_of_shard(slot) && (before.is_of_shard(slot) || !now.takes_writes(slot));

@@ -1,14 +1,16 @@
-//! Removing all keys of slots: of those that went to another node, and by CLUSTER FLUSHSLOT.
+//! Removes all keys of slots, after they have moved to another node or for CLUSTER FLUSHSLOT.
 //!
 //! Invariants
-//! - keys go [`REMOVED_A_STEP`] a tick, while all keys of their core are locked, so none is checked out
-//! - replicas and the append-only file get a DEL for each, which every version of Redis understands
-//! - the background removal rests while clients are paused, and holds no lock then
-//! - a step waits for a long script outside the lock queues, like other requests for all keys (`transactions/deferred.rs`)
-//! - if a slot takes writes again before it is empty, the lock is kept until it is: no later write is removed
+//! - Each tick removes up to [`REMOVED_A_STEP`] keys while all keys of the shard are locked, so none is checked out.
+//! - Replicas and the append-only file get one DEL per key, which every Redis version understands.
+//! - The background removal is suspended while clients are paused, and holds no lock then.
+//! - A step waits for a long script outside the lock queues, like other requests for all keys
+//!   (`transactions/deferred.rs`).
+//! - If a slot accepts writes again before it is empty, the lock is kept until it is, so no later write is removed.
 //!
 //! Each shard logs which of its slots it is removing, so that a promoted replica can finish the removal
-//! (`cluster/migration/inherited.rs`). It logs the end for a slot under the lock, and so before any later write to it.
+//! (`cluster/migration/inherited.rs`). It logs the end of a slot's removal under the lock, and therefore before any
+//! later write to that slot.
 
 use std::rc::Rc;
 
@@ -28,13 +30,13 @@ use crate::shard::{Hold, Shard, ShardIo};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
-/// Looking for a slot's keys costs about as much as removing this many.
+/// The cost of looking up a slot's keys, measured in removed keys.
 const KEYS_A_LOOK: usize = 8;
 
 /// How often a removal is announced again, for replicas that have reconnected since.
 const ANNOUNCE_INTERVAL_MS: u64 = 200;
 
-/// The background removal of one core.
+/// The state of one shard's background removal.
 #[derive(Default)]
 pub struct Removal {
     state: State,
@@ -45,7 +47,7 @@ pub struct Removal {
     /// When the announcement is next repeated.
     announce_at_ms: u64,
     removed_keys: usize,
-    /// Who is told when none is left.
+    /// The tasks to notify when no keys are left.
     waiting: Vec<Sender<()>>,
 }
 
@@ -68,8 +70,10 @@ impl Removal {
 /// Keys with their databases.
 type Keys = Vec<(usize, Vec<u8>)>;
 
-/// Removes the keys of these slots on all cores. Returns when they, and those of all earlier removals, are gone and in the log; or when the node has
-/// become a replica, whose keys are its primary's to remove. The caller holds no locks.
+/// Removes the keys of these slots on all shards. The caller must hold no locks.
+///
+/// Returns once this and all earlier removals are complete and logged. It also returns if the node becomes a replica,
+/// whose keys only its primary may remove.
 pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
     let ask = |to| {
         let slots = slots.clone();
@@ -87,7 +91,7 @@ pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
     }
 }
 
-/// Returns when no removal of that slot is under way. The caller holds no locks.
+/// Waits until no removal of `slot` is in progress. The caller must hold no locks.
 pub async fn await_removal(call: &Call, slot: u16) {
     let is_pending = move |shard: &mut Shard, _: &mut ShardIo| shard.cluster.removal.pending.contains(slot);
     if call.on(call.slots().core_of(slot), is_pending).await == Some(true) {
@@ -95,7 +99,8 @@ pub async fn await_removal(call: &Call, slot: u16) {
     }
 }
 
-/// CLUSTER FLUSHSLOT slot [SYNC|ASYNC]. Atomic like FLUSHDB, and large values are freed in the background either way.
+/// `CLUSTER FLUSHSLOT slot [SYNC|ASYNC]`. It is atomic like FLUSHDB. Large values are freed in the background in both
+/// modes.
 pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
     let args = call.args();
     let slot = options::slot(args.get(2))?;
@@ -132,7 +137,7 @@ pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
 }
 
 impl Shard {
-    /// Begins to remove this core's keys of these slots.
+    /// Starts removing this shard's keys of these slots.
     pub(in crate::shard) fn begin_removal(&mut self, io: &mut ShardIo, slots: &SlotSet) {
         let removal = &mut self.cluster.removal;
         removal.pending.extend(slots.iter());
@@ -143,14 +148,15 @@ impl Shard {
         io.tick_again();
     }
 
-    /// Queues for the lock of the next step, ahead of every command from here on. Due whenever writes to a pending slot may have become possible.
+    /// Requests the lock for the next step, ahead of all later commands. Call this whenever writes to a pending slot
+    /// may have become possible.
     pub(in crate::shard) fn lock_for_removal(&mut self) {
         if !self.shared.long_scripts.is_any_blocking() || self.returned_slots().next().is_some() {
             self.queue_removal_step();
         }
     }
 
-    /// Queues for the lock of the next step, even if a long script holds keys.
+    /// Requests the lock for the next step, even if a long script holds keys.
     pub(in crate::shard) fn queue_removal_step(&mut self) {
         if self.cluster.removal.state == State::Unlocked && self.may_remove() {
             self.cluster.removal.state = State::Locking;
@@ -167,7 +173,7 @@ impl Shard {
         self.role() == Role::Primary && !self.is_paused()
     }
 
-    /// The removal's part of a tick.
+    /// Advances the background removal. Called once per tick.
     #[cold]
     pub(in crate::shard) fn tend_removal(&mut self, io: &mut ShardIo) {
         if matches!(self.role(), Role::Replica { .. }) && self.cluster.topology().primary.is_some() {
@@ -227,13 +233,13 @@ impl Shard {
         }
     }
 
-    /// Pending slots that clients may write to.
+    /// Returns the pending slots that clients may write to.
     fn returned_slots(&self) -> impl Iterator<Item = u16> {
         self.cluster.removal.pending.iter().filter(|slot| self.cluster.view.takes_writes(*slot))
     }
 
     fn removal_step(&mut self, io: &mut ShardIo) {
-        // Slots do not change their core from here to the end of the removal.
+        // Slots do not move between shards from here until the removal ends.
         let own = self.cluster.removal.pending.intersection(self.data.keyspace.slots());
         self.cluster.removal.pending = if self.key_count() > 0 { own } else { SlotSet::default() };
         let next = self.returned_slots().chain(self.cluster.removal.pending.iter());
@@ -252,11 +258,11 @@ impl Shard {
         self.process_key_changes(io, None);
     }
 
-    /// Removes up to `most` keys of a slot, from all databases.
-    fn remove_from_slot(&mut self, slot: u16, most: usize) -> Keys {
+    /// Removes up to `limit` keys of a slot, from all databases.
+    fn remove_from_slot(&mut self, slot: u16, limit: usize) -> Keys {
         let (space, mut keys) = (&self.data.keyspace, Keys::new());
         for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
-            space.keys_in_slot(db, slot, most - keys.len(), |key| keys.push((db, key.to_vec())));
+            space.keys_in_slot(db, slot, limit - keys.len(), |key| keys.push((db, key.to_vec())));
         }
         for (db, key) in &keys {
             self.data.view(*db, self.now_ms, false).discard(key);

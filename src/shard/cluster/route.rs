@@ -1,4 +1,4 @@
-//! The rules of redirection, as functions of a topology. Their order and texts are those of Redis and Valkey.
+//! The cluster redirection rules, as functions of a topology. Their order and error texts match Redis and Valkey.
 
 use std::sync::{Arc, LazyLock};
 
@@ -21,23 +21,23 @@ pub enum Redirect {
     DownForWrites,
 }
 
-/// On which condition a slot is served.
+/// The condition under which a command on a slot is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Served {
     Always,
-    /// If all keys are still here.
+    /// Only if all keys are still here.
     Migrating(NodeIndex),
-    /// If there is one key, or all are here already.
+    /// Only if the command has one key, or all its keys are already here.
     Importing,
 }
 
-/// What was found of the keys of a command or a block in an open slot.
+/// Which keys of a command or block in an open slot are present.
 #[derive(Default)]
 pub struct Presence {
     pub any_present: bool,
     pub any_missing: bool,
     pub several: bool,
-    /// MOVE or COPY to another database, where the destination may be on the other node.
+    /// Whether the command is a MOVE or COPY to another database. The destination key may be on the other node.
     pub crosses_databases: bool,
 }
 
@@ -53,11 +53,11 @@ impl Served {
     }
 }
 
-/// What a command or a block asks of the cluster.
+/// The routing requirements of a command or block: its slot and its kind of access.
 #[derive(Clone, Copy, Default)]
 pub struct Demand {
     pub slot: Option<u16>,
-    /// Of the commands that name the slot.
+    /// The combined traits of the commands that have keys.
     traits: Traits,
 }
 
@@ -80,7 +80,7 @@ impl Demand {
         if crosses { Err(Redirect::CrossSlot) } else { Ok(self) }
     }
 
-    /// Scripts write if their own flags say so, which `traits` include.
+    /// Adds the write flag from `traits`, which for a script include its own declared flags.
     pub fn with(mut self, traits: Traits) -> Demand {
         if traits.flags().has(Flags::WRITE) && !self.writes() {
             self.traits = self.traits.and(Traits::of_flags(Flags::WRITE));
@@ -97,7 +97,7 @@ impl Demand {
     }
 }
 
-/// MIGRATE runs on either side of an open slot, whichever keys are there.
+/// Whether the command is MIGRATE, which runs on either side of an open slot regardless of which keys are present.
 pub fn moves_keys(command: &Command) -> bool {
     command.name == "migrate"
 }
@@ -105,7 +105,7 @@ pub fn moves_keys(command: &Command) -> bool {
 /// A topology, prepared for routing.
 pub struct View {
     pub topology: Arc<Topology>,
-    /// The slots of this node or its primary that are not open; none while the cluster is down.
+    /// The slots of this node or its primary that are not open. Empty while the cluster is down.
     stable: SlotSet,
     is_replica: bool,
 }
@@ -129,13 +129,13 @@ impl View {
         view
     }
 
-    /// Whether every command on this slot runs here: the shortcut past [`View::judge`] that nearly all take.
+    /// Whether every command on this slot runs here. This is the fast path that skips [`View::check_route`].
     #[inline]
     pub fn serves_all(&self, slot: u16) -> bool {
         !self.is_replica && self.stable.contains(slot)
     }
 
-    /// The same for a command that only reads.
+    /// Whether a read-only command of a READONLY client runs here without further checks.
     #[inline]
     pub fn serves_reads(&self, slot: u16, routing: Routing) -> bool {
         routing.has(Routing::READ_ONLY) && self.stable.contains(slot)
@@ -155,13 +155,13 @@ impl View {
         self.is_mine(slot) || !self.is_replica && self.topology.importing.contains_key(&slot)
     }
 
-    /// Whether both serve the same slots.
+    /// Whether both views serve the same slots.
     pub fn has_same_slots(&self, other: &View) -> bool {
         let (a, b) = (&self.topology, &other.topology);
         (a.is_down, a.primary, &a.importing, &a.owners) == (b.is_down, b.primary, &b.importing, &b.owners)
     }
 
-    /// All that can be decided without looking at keys.
+    /// Makes all routing decisions that do not depend on which keys are present.
     pub fn judge(&self, demand: Demand, routing: Routing, config: &Config) -> Result<Served, Redirect> {
         let Some(slot) = demand.slot.filter(|slot| !self.serves_all(*slot)) else { return Ok(Served::Always) };
         let topology = &*self.topology;
@@ -194,7 +194,7 @@ impl View {
         }
     }
 
-    /// The reply to a client.
+    /// Returns the error reply for a redirection.
     #[cold]
     pub fn error(&self, redirect: Redirect, routing: Routing, config: &Config) -> Error {
         let to = |code: &str, slot: u16, node: NodeIndex| {
@@ -214,7 +214,8 @@ impl View {
 }
 
 impl Redirect {
-    /// The error for a command that a script has called. No client may take it for a redirection: the script may have written already.
+    /// Returns the error for a command called by a script. It must not look like a redirection, because the script may
+    /// already have written.
     #[cold]
     pub fn in_script(self, command: &str) -> Error {
         match self {
