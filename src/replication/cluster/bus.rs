@@ -1,8 +1,8 @@
-//! The sockets of the cluster bus: turns what happens on them into events of the state machine.
+//! The sockets of the cluster bus. Translates socket events into events for the cluster state machine.
 //!
 //! Invariants
-//! - each link of the machine has one socket here, and no event of a link follows its end
-//! - a link on which more than `cluster-link-sendbuf-limit` waits takes nothing more, and is closed within a tenth of a second
+//! - Each link of the state machine has one socket here. No event is reported for a link after it has ended.
+//! - A link with more than `cluster-link-sendbuf-limit` queued accepts no more data, and is closed within 100 ms.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -19,29 +19,29 @@ use crate::shard::ShardIo;
 use crate::shard::listeners::{self, Listeners};
 
 const LISTENER: u32 = 0;
-/// Token of the descriptor that tells of resolved names.
+/// Token of the descriptor that signals finished DNS lookups.
 const RESOLVED: u32 = 19;
 
-/// With so many links, further connections are closed at once. Two for each of 2000 nodes, and some to spare.
+/// The maximum number of links: two for each of 2000 nodes, plus a reserve. Further connections are closed immediately.
 pub const MAX_LINKS: usize = 4096;
-/// What `cluster-link-sendbuf-limit 0` stands for.
+/// The limit that applies with `cluster-link-sendbuf-limit 0`.
 const DEFAULT_SEND_LIMIT_BYTES: usize = 1 << 30;
-/// The limit of an incoming link, which carries only answers: anyone can send PINGs and not read.
+/// The send buffer limit of an incoming link, which carries only replies. Any peer could send PINGs without reading.
 const MAX_UNSENT_ANSWER_BYTES: usize = 8 << 20;
-/// For the TLS handshake of an incoming link.
+/// The timeout for the TLS handshake of an incoming link.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Bus {
     pub port: u16,
-    /// Until the node has its data, connections wait in the kernel.
+    /// Bound listeners that do not accept yet. Until the data is loaded, connections wait in the kernel's queue.
     listeners: Listeners,
     links: Links,
     sockets: HashMap<LinkId, SocketId>,
     ids: HashMap<SocketId, LinkId>,
-    /// Incoming links that the machine does not know yet, with the time of their arrival.
+    /// Incoming links that have not been reported to the state machine yet, each with its accept time.
     handshakes: HashMap<LinkId, Instant>,
     accepted: u64,
-    /// How links are made, without an address.
+    /// The connection settings for new links, without an address.
     template: Target,
     send_limit_bytes: usize,
 }
@@ -52,7 +52,7 @@ fn template(config: &Config) -> Target {
         port: 0,
         from: config.bind_source_addr.parse().ok(),
         keepalive: Duration::from_secs(config.tcp_keepalive.into()),
-        // Bounded here, as the limit may change while a link lasts.
+        // `Bus` enforces the limit itself, because it may change while a link is open.
         unsent_bytes: usize::MAX,
         tls: config.cluster_tls(),
     }
@@ -66,7 +66,7 @@ fn send_limit_bytes(config: &Config) -> usize {
 }
 
 impl Bus {
-    /// Takes the port. The error is for the operator.
+    /// Binds the bus port. The error is a message for the operator.
     pub fn open(config: &Config) -> Result<Bus, String> {
         let port = config.bus_port().ok_or(
             "The port of the cluster bus, 10000 above that for clients, would lie above 65535. Use a port up to 55535, or set 'cluster-port'.",
@@ -98,7 +98,7 @@ impl Bus {
         self.enter(link, socket);
     }
 
-    /// Returns the link's end, if it has no room.
+    /// Sends bytes on a link. If its buffer is full, closes the link and returns [`Event::Lost`].
     pub fn send(&mut self, io: &mut ShardIo, link: LinkId, bytes: &[u8]) -> Option<Event<'static>> {
         let socket = *self.sockets.get(&link)?;
         let is_sent = !self.overflows(link) && self.links.send(io, socket, bytes);
@@ -120,7 +120,7 @@ impl Bus {
         self.sockets.get(&link).map_or(0, |socket| self.links.pending_bytes(*socket))
     }
 
-    /// Closes the links that are over a limit.
+    /// Closes links that have exceeded the send buffer limit or the handshake timeout.
     pub fn tend(&mut self, io: &mut ShardIo) -> Vec<Event<'static>> {
         self.links.tend(io, Instant::now());
         let is_stalled = |link| self.handshakes.get(&link).is_some_and(|since| since.elapsed() > HANDSHAKE_TIMEOUT);
@@ -138,7 +138,7 @@ impl Bus {
         }
     }
 
-    /// Takes an event that it [owns](Bus::owns).
+    /// Handles a socket event for which [`Bus::owns`] is true.
     pub fn on_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<Event<'a>> {
         let link = event.socket().and_then(|socket| self.ids.get(&socket).copied());
         match self.links.on_event(io, event)? {
@@ -197,7 +197,7 @@ impl Bus {
         bytes > self.send_limit_bytes || matches!(link, LinkId::Incoming(_)) && bytes > MAX_UNSENT_ANSWER_BYTES
     }
 
-    /// Closes a link; the event for the machine, if that knows it.
+    /// Closes a link. Returns the event for the state machine, unless the link was never reported to it.
     fn lose(&mut self, io: &mut ShardIo, link: LinkId, reason: Loss) -> Option<Event<'static>> {
         self.close(io, link);
         self.handshakes.remove(&link).is_none().then_some(Event::Lost { link, reason })

@@ -1,11 +1,12 @@
-//! The driver of the cluster's state machine: the bus, `nodes.conf`, the clock, and what cores and replication have to do about a change.
+//! The driver of the cluster state machine: the bus, `nodes.conf`, the clock, and applying changes to the shards and
+//! replication.
 //!
 //! Invariants
-//! - cores get a new topology first, then the role that goes with it; only then do paused writes go on
-//! - other nodes hear of a change when it is on disk and in force here, or after [`MAX_HOLD_MS`] (of imported slots: a quarter of the node timeout);
-//!   a vote always waits for the disk
-//! - a command is answered when every core goes by what it has changed, and that is on disk
-//! - the bus begins when the node's files are loaded
+//! - Shards get a new topology first, then the matching role. Only then do paused writes resume.
+//! - Other nodes learn of a change once it is saved and applied here, or after [`MAX_HOLD_MS`] (a quarter of the node
+//!   timeout for imported slots). A vote always waits for the disk.
+//! - A command is answered once its change is saved and every shard has applied it.
+//! - The bus starts after the node's files are loaded.
 
 mod bus;
 mod migration;
@@ -39,10 +40,10 @@ pub use bus::MAX_LINKS as MAX_BUS_LINKS;
 pub use migration::Migrations;
 use nodes_file::NodesFile;
 
-/// Token of the descriptor that tells of a written `nodes.conf`.
+/// Token of the descriptor that signals a finished write of `nodes.conf`.
 const SAVED: u32 = 20;
 
-/// How long the bus waits for the disk or for a change of role. Any longer, and others would take this node for failed.
+/// How long bus messages wait for the disk or a role change. A longer silence could make other nodes suspect this one.
 const MAX_HOLD_MS: u64 = 100;
 
 pub struct ClusterSide {
@@ -50,38 +51,39 @@ pub struct ClusterSide {
     bus: Bus,
     deliveries: BusDeliveries,
     file: NodesFile,
-    /// The machine's clock: the Unix time of the start, advanced by the monotonic clock.
+    /// The state machine's clock: the Unix time at start-up, advanced by the monotonic clock.
     started: (Instant, u64),
-    /// Until the bus begins: how many cores have still to tell which slots they have keys in, and what the others have told.
+    /// Until the bus starts: the number of shards that have not reported their non-empty slots, and the slots reported
+    /// so far.
     loading: Option<(usize, SlotSet)>,
-    /// What the machine was told last.
+    /// The replication state last reported to the state machine.
     replication: ReplicationState,
     has_busy_script: bool,
 
-    /// What the cores were sent last.
+    /// The topology last sent to the shards.
     topology: Arc<Topology>,
-    /// Cores that have not confirmed the last topology. The next one waits for them.
+    /// The number of shards that have not confirmed the last topology. The next topology waits for them.
     unconfirmed: usize,
     has_new_topology: bool,
-    /// Whom the cores were last told to follow.
+    /// The primary that the shards were last ordered to follow.
     primary: Option<PrimaryAddress>,
     is_changing_role: bool,
-    /// Counts pauses and their ends, so that the barrier of one is not taken for that of the next.
+    /// Counts pauses and resumes, so that the barrier of one pause is not mistaken for that of the next.
     pauses: u64,
-    /// Writes are paused, and all of their batches are below this number; until the machine has been told.
+    /// The first batch number after the write pause, until the pause has been reported to the state machine.
     paused_at: Option<u64>,
 
-    /// Actions that wait, by the invariants above.
+    /// Actions delayed to keep the module's invariants.
     held: Vec<Action>,
     bus_held_since_ms: Option<u64>,
-    /// The limit of the present hold, or of the next.
+    /// The time limit for the current or next delay of bus messages.
     hold_ms: u64,
-    /// Imported slots were claimed in this hold. The cores wait for the disk too: after a restart without the claim, the
-    /// node would remove the keys that clients had written.
+    /// Whether imported slots were claimed during this delay. The shards then also wait for the disk: after a restart
+    /// without the claim, the node would delete keys that clients had written.
     is_claiming: bool,
-    /// One for each client at most.
+    /// Delayed command replies. At most one per client.
     replies: Vec<HeldReply>,
-    /// See [`ClusterControl::AwaitTopology`]. At most one for each client.
+    /// See [`ClusterControl::AwaitTopology`]. At most one per client.
     awaiting_topology: Vec<Answer<()>>,
 }
 
@@ -90,12 +92,13 @@ struct HeldReply {
     reply: Result<Out, Error>,
     awaits_disk: bool,
     awaits_role: bool,
-    /// SAVECONFIG: a failure of the disk is its own.
+    /// Whether the command is SAVECONFIG, which has no effect other than the write.
     only_saves: bool,
 }
 
 impl ClusterSide {
-    /// Reads `nodes.conf`, takes the bus's port, and sets in `config` what follows from cluster mode. The error is for the operator.
+    /// Reads `nodes.conf`, binds the bus port, and adjusts `config` for cluster mode. The error is a message for the
+    /// operator.
     pub fn open(config: &mut Config, shards: usize) -> Result<Option<Box<ClusterSide>>, String> {
         if !config.cluster_enabled {
             return Ok(None);
@@ -156,7 +159,7 @@ impl ClusterSide {
 
     pub(super) fn configure(&mut self, config: &Config) {
         self.bus.configure(config);
-        // The bus stays where it is when the port for clients changes.
+        // The bus port does not change with the client port.
         let mut config = config.clone();
         config.cluster_port = self.bus.port;
         let now_ms = self.now_ms();
@@ -171,7 +174,7 @@ impl ClusterSide {
         }
     }
 
-    /// Begins to hand the node's slots over. False if it has not joined the cluster yet.
+    /// Starts handing the node's slots over. Returns false if the node has not joined the cluster yet.
     pub(super) fn leave(&mut self) -> bool {
         self.loading.is_none().then(|| self.tell(Event::Leave)).is_some()
     }
@@ -213,12 +216,12 @@ impl ClusterSide {
         let request = Request { name, args: args.args(), viewer, has_keys, from_primary, unsent_bytes };
         let reply = written(proto, |out| self.machine.command(&request, now_ms, out));
         let awaits_disk = self.note_changes() && !from_primary;
-        // A change of role waits for all locks, and for the end of what the primary has sent.
+        // A role change needs all locks and the end of the primary's stream, so such callers cannot wait for it.
         let awaits_role = !holds_locks && !from_primary && primary != self.machine.primary_address();
         self.replies.push(HeldReply { answer, reply, awaits_disk, awaits_role, only_saves: name == "saveconfig" });
     }
 
-    /// Whether the machine has anything new for the file.
+    /// Collects the state machine's changes. Returns whether `nodes.conf` needs to be written.
     fn note_changes(&mut self) -> bool {
         self.has_new_topology |= self.machine.take_topology_changed();
         self.machine.take_unsaved().then(|| self.file.mark_stale()).is_some()
@@ -231,7 +234,7 @@ impl ClusterSide {
         }
     }
 
-    /// The machine's present topology, if all cores go by it.
+    /// Returns the state machine's current topology, if all shards have applied it.
     fn settled_topology(&self) -> Option<&Arc<Topology>> {
         (self.loading.is_none() && self.unconfirmed == 0 && !self.has_new_topology).then_some(&self.topology)
     }
@@ -239,11 +242,11 @@ impl ClusterSide {
     fn claim(&mut self, slots: &SlotSet, node_timeout_ms: u64) {
         self.tell(Event::ClaimSlots(slots));
         self.note_changes();
-        // The source drops the keys when it hears of the claim, so that waits longer for the disk.
+        // The source deletes its keys when it learns of the claim, so wait longer for the disk before announcing it.
         (self.hold_ms, self.is_claiming) = (self.hold_ms.max(node_timeout_ms / 4), true);
     }
 
-    /// Takes the next step in bringing the cores up to date.
+    /// Sends the shards the next pending change: the topology first, then the role.
     fn update_cores(&mut self, io: &mut ShardIo) {
         if self.unconfirmed > 0 || (self.is_claiming && self.file.is_behind()) {
             return;
@@ -278,11 +281,11 @@ impl ClusterSide {
         }
     }
 
-    /// The actions that need not wait any longer.
+    /// Takes the actions that need not be delayed any longer.
     fn take_due_actions(&mut self, now_ms: u64) -> Vec<Action> {
         self.held.append(&mut self.machine.take_actions());
-        let are_cores_behind = self.unconfirmed > 0 || self.is_changing_role;
-        let is_behind = are_cores_behind || self.file.is_behind();
+        let are_shards_behind = self.unconfirmed > 0 || self.is_changing_role;
+        let is_behind = are_shards_behind || self.file.is_behind();
         let since_ms = self.bus_held_since_ms.unwrap_or(now_ms);
         let holds_bus = is_behind && now_ms < since_ms + self.hold_ms;
         self.bus_held_since_ms = holds_bus.then_some(since_ms);
@@ -291,8 +294,8 @@ impl ClusterSide {
         }
         let is_due = |action: &mut Action| match action {
             Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } => !holds_bus,
-            Action::PauseWrites | Action::ResumeWrites => !are_cores_behind,
-            // Right behind its topology, and so ahead of one that gives the slots back.
+            Action::PauseWrites | Action::ResumeWrites => !are_shards_behind,
+            // Sent directly after its topology, and therefore before any topology that returns the slots.
             Action::DropSlots(_) => !self.has_new_topology,
             Action::MayLeave => !is_behind,
             Action::Deliver(_) => true,
@@ -301,7 +304,7 @@ impl ClusterSide {
     }
 }
 
-/// What the other directives must be in cluster mode.
+/// Checks that the other directives are compatible with cluster mode.
 fn check(config: &Config) -> Result<(), &'static str> {
     if config.sentinel.is_some() {
         Err("A Sentinel cannot be a node of a cluster: remove 'cluster-enabled yes'.")
@@ -315,7 +318,7 @@ fn check(config: &Config) -> Result<(), &'static str> {
 }
 
 impl Replication {
-    /// The node has its data: the bus begins as soon as it is known which slots they are in.
+    /// Called once the data is loaded. The bus starts as soon as the shards have reported which slots have keys.
     pub(super) fn join_cluster(&mut self, io: &mut ShardIo) {
         self.forget_inherited_removals();
         if self.cluster.is_some() {
@@ -328,7 +331,7 @@ impl Replication {
         self.cluster.as_ref().is_some_and(|cluster| cluster.machine.awaits_disk() || self.migrations.awaits_disk())
     }
 
-    /// The driver, after its machine has been told where replication stands.
+    /// Reports the current replication state to the state machine, and returns the driver.
     fn updated_cluster(&mut self) -> Option<&mut ClusterSide> {
         let is_loading = self.is_restoring() || self.replica.is_loading();
         let cluster = self.cluster.as_deref_mut()?;
@@ -336,7 +339,7 @@ impl Replication {
         let is_primary_empty = self.replica.sync_refusal() == Some(SyncRefusal::EmptyPrimary);
         let offset = match cluster.primary {
             None => self.primary.machine.stream().offset(),
-            // Also after a start from files, when the link has never been up.
+            // This also applies after a start from files, when the link has never been up.
             Some(_) if is_primary_empty => self.replica.applier.applied(),
             Some(_) => progress.map_or(0, |(applied, _)| applied),
         };
@@ -355,7 +358,7 @@ impl Replication {
         Some(cluster)
     }
 
-    /// Takes what is the cluster's, and returns the rest.
+    /// Handles the cluster's socket events, and returns all others.
     pub(super) fn on_cluster_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<SocketEvent<'a>> {
         let Some(cluster) = self.updated_cluster() else { return Some(event) };
         if let SocketEvent::Readable { token: SAVED } = event {
@@ -370,10 +373,12 @@ impl Replication {
 
     pub(super) fn on_cluster_control(&mut self, io: &mut ShardIo, mut control: ClusterControl) {
         if let ClusterControl::UsedSlots(slots) = &mut control {
-            // Their keys are about to be removed.
+            // The keys of inherited imports are about to be removed.
             self.migrations.inherited.slots().for_each(|slot| slots.remove(slot));
         }
-        let Some(cluster) = self.updated_cluster() else { return error!("A core takes this for a node of a cluster.") };
+        let Some(cluster) = self.updated_cluster() else {
+            return error!("Received a cluster message from a shard, but cluster mode is off.");
+        };
         match control {
             ClusterControl::Command { command, answer } => cluster.command(&command, answer),
             ClusterControl::AwaitTopology(answer) => cluster.awaiting_topology.push(answer),
@@ -386,7 +391,7 @@ impl Replication {
         }
     }
 
-    /// Lets follow what follows from the events of this tick.
+    /// Applies the results of this tick: saves `nodes.conf`, updates the shards, and releases replies and actions.
     pub(super) fn end_cluster_tick(&mut self, io: &mut ShardIo) {
         let stream = self.primary.machine.stream();
         let (next_number, offset) = (stream.next_number(), stream.offset());
@@ -394,7 +399,7 @@ impl Replication {
         if cluster.loading.is_some() {
             return cluster.release_replies(io);
         }
-        // The news of a barrier can overtake another core's last batch.
+        // The barrier's notification can overtake another shard's last batch.
         if cluster.paused_at.take_if(|number| *number <= next_number).is_some() {
             cluster.tell(Event::WritesPaused { offset });
         }
@@ -441,7 +446,7 @@ impl Replication {
         }
     }
 
-    /// Pauses writes for a manual failover, or lets them go on.
+    /// Pauses or resumes writes for a manual failover.
     fn hold_for_failover(&mut self, io: &mut ShardIo, hold: bool) {
         let Some(cluster) = &mut self.cluster else { return };
         cluster.pauses += 1;

@@ -1,9 +1,9 @@
-//! `nodes.conf` on disk. A thread of its own writes it, so that a slow disk does not silence the bus.
+//! Writes `nodes.conf` on a dedicated thread, so that a slow disk does not stall the bus.
 //!
 //! Invariants
-//! - the file is replaced as a whole: after a crash it is the old or the new one
-//! - one write at a time; the last one is finished before the process ends
-//! - one process at a time uses it
+//! - The file is replaced atomically. After a crash it is either the old or the new version.
+//! - One write runs at a time, and the last one finishes before the process exits.
+//! - Only one process uses the file at a time.
 
 use std::ffi::OsStr;
 use std::path::{self, PathBuf};
@@ -17,16 +17,16 @@ use crate::persistence::Lock;
 use crate::runtime::{Signal, Worker};
 use crate::shard::ShardIo;
 
-/// The pause after a write that has failed.
+/// The delay before a failed write is retried.
 const RETRY_MS: u64 = 1000;
 
 pub struct NodesFile {
     pub path: PathBuf,
     signal: Arc<Signal>,
-    /// `None` only while this is dropped.
+    /// `None` only during `drop`.
     writer: Option<Worker<String, io::Result<()>>>,
     is_writing: bool,
-    /// The table has changed since the last write began.
+    /// Whether the table has changed since the last write began.
     is_stale: bool,
     /// Why the last write failed, and when.
     failure: Option<(io::Error, u64)>,
@@ -34,7 +34,7 @@ pub struct NodesFile {
 }
 
 impl NodesFile {
-    /// Locks the file; also returns its text, unless it is missing or empty. The error is for the operator.
+    /// Locks the file and returns its text, unless it is missing or empty. The error is a message for the operator.
     pub fn open(name: &OsStr) -> Result<(NodesFile, Option<String>), String> {
         let unusable = |error: io::Error| format!("The cluster config file {} cannot be used: {error}", name.display());
         let path = path::absolute(name).map_err(unusable)?;
@@ -51,7 +51,7 @@ impl NodesFile {
         Ok((NodesFile { path, signal, writer, is_writing: false, is_stale: false, failure: None, _lock: lock }, text))
     }
 
-    /// Reports with `token` when a write has ended.
+    /// Registers `token` for the event that signals a finished write.
     pub fn watch(&self, io: &mut ShardIo, token: u32) {
         io.watch(token, self.signal.fd());
     }
@@ -60,7 +60,7 @@ impl NodesFile {
         self.is_stale = true;
     }
 
-    /// Whether a change has neither been written nor failed to be.
+    /// Whether a change is waiting to be written or being written.
     pub fn is_behind(&self) -> bool {
         self.is_writing || self.is_stale
     }
@@ -78,7 +78,8 @@ impl NodesFile {
         }
     }
 
-    /// Takes the result of a write: whether the table is on disk now. `None` if it has changed again meanwhile.
+    /// Collects the result of a write: whether the table is on disk. Returns `None` if the table has changed again
+    /// meanwhile.
     pub fn take_result(&mut self, now_ms: u64) -> Option<bool> {
         self.signal.take();
         let result = self.writer.as_ref()?.done().pop()?;
@@ -96,7 +97,7 @@ impl NodesFile {
 
 impl Drop for NodesFile {
     fn drop(&mut self) {
-        // A panic of the thread is on record.
+        // A panic of the thread has already been logged.
         let _ = self.writer.take().map(|writer| writer.end().join());
     }
 }

@@ -1,4 +1,4 @@
-//! The commands that begin, list and cancel migrations, carried out.
+//! Executes the commands that start, list and cancel slot migrations.
 
 use super::Migrations;
 use super::link::Link;
@@ -15,7 +15,7 @@ use crate::shard::fanout::written;
 use crate::shard::{Handover, ShardIo};
 use crate::slots::{SlotSet, Topology};
 
-/// For how long after CLUSTER MIGRATION CANCEL a source that had been asked already is turned away.
+/// How long after CLUSTER MIGRATION CANCEL an already invited source is rejected.
 const WITHDRAWN_MS: u64 = 5000;
 
 impl Migrations {
@@ -27,7 +27,7 @@ impl Migrations {
             .collect()
     }
 
-    /// Newest first, each with what it has still to send.
+    /// Returns all jobs, newest first, each with its unsent bytes.
     fn jobs(&self) -> impl Iterator<Item = (&Job, usize)> {
         let running = self.tasks.iter().rev().map(|task| (&task.job, task.buffered_bytes()));
         running.chain(self.ended.iter().map(|job| (job, 0)))
@@ -38,10 +38,10 @@ impl Migrations {
         self.tasks.push(Task::new(self.last_task, job, link, side));
     }
 
-    /// Returns how many jobs were cancelled.
-    fn cancel(&mut self, is_meant: impl Fn(&Job) -> bool) -> i64 {
+    /// Cancels the selected jobs and returns their number.
+    fn cancel(&mut self, is_selected: impl Fn(&Job) -> bool) -> i64 {
         let (now_ms, mut count) = (self.now_ms(), 0);
-        for task in self.tasks.iter_mut().filter(|task| is_meant(&task.job) && task.job.can_be_cancelled()) {
+        for task in self.tasks.iter_mut().filter(|task| is_selected(&task.job) && task.job.can_be_cancelled()) {
             if matches!(task.side, Side::Invitation) {
                 self.withdrawn.retain(|(_, until_ms)| *until_ms > now_ms);
                 self.withdrawn.push((task.job.slots.clone(), now_ms + WITHDRAWN_MS));
@@ -94,7 +94,7 @@ impl Replication {
         })
     }
 
-    /// CLUSTER MIGRATION IMPORT | STATUS | CANCEL
+    /// Executes CLUSTER MIGRATION IMPORT, STATUS or CANCEL.
     fn redis_migration_command(&mut self, io: &mut ShardIo, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
         let selected =
             || requests::selection(args).map(|id| move |job: &Job| id.is_none_or(|id| id == job.id.as_bytes()));
@@ -106,8 +106,8 @@ impl Replication {
             self.migrations.withdrawn.retain(|(slots, _)| *slots != job.slots);
             self.migrations.add(job, link, Side::Invitation);
         } else if args.is(2, "status") {
-            let is_meant = selected()?;
-            let jobs: Vec<&Job> = self.migrations.jobs().map(|(job, _)| job).filter(|job| is_meant(job)).collect();
+            let is_selected = selected()?;
+            let jobs: Vec<&Job> = self.migrations.jobs().map(|(job, _)| job).filter(|job| is_selected(job)).collect();
             out.array(jobs.len());
             jobs.iter().for_each(|job| status::write_task(out, job));
         } else if args.is(2, "cancel") {
@@ -141,7 +141,7 @@ impl Replication {
         self.migrations.add(job, link, Side::Export(Box::new(Export { feed, repairs_since_ms: None })));
     }
 
-    /// Takes over a connection that has said CLUSTER SYNCSLOTS ESTABLISH.
+    /// Takes over a client connection that has sent CLUSTER SYNCSLOTS ESTABLISH.
     pub(in crate::replication) fn accept_import(&mut self, io: &mut ShardIo, handover: Handover) {
         self.drive_migrations(io);
         let socket = io.attach(handover.connection);
@@ -163,7 +163,7 @@ impl Replication {
         self.migrations.hidden_is_outdated = true;
     }
 
-    /// The job that has invited this source, or a new one.
+    /// Returns the job that invited this source, or a new job.
     fn job_to_establish(&mut self, io: &mut ShardIo, args: &Args<'_>) -> Result<Job, Error> {
         let now_ms = self.migrations.now_ms();
         let Migrations { tasks, links, topology, hidden, withdrawn, .. } = &mut self.migrations;

@@ -1,4 +1,4 @@
-//! The connection of one migration, and what is received on it.
+//! The connection of one slot migration, and the handling of its input.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use crate::slots::Endpoint;
 pub struct Link {
     pub socket: Option<SocketId>,
     pub unsent: Vec<u8>,
-    /// The peer is gone. What it has sent before is still looked at.
+    /// Whether the peer has disconnected. Data received earlier is still processed.
     pub is_lost: bool,
     is_outgoing: bool,
-    /// Of an outgoing link: the beginning of a reply, and how many replies are still owed.
+    /// On an outgoing link: an incomplete reply. `owed_replies` counts the replies still expected.
     received: Vec<u8>,
     owed_replies: usize,
 }
@@ -29,7 +29,7 @@ impl Link {
         Link { socket: Some(socket), ..Link::default() }
     }
 
-    /// Connects and authenticates as a replica would. The caller appends one command that is answered.
+    /// Connects and authenticates as a replica would. The caller must append exactly one command that expects a reply.
     pub fn open(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
         let tls = config.replication_tls();
         let target = Target {
@@ -37,7 +37,7 @@ impl Link {
             port: if tls.is_some() { node.tls_port } else { node.port },
             from: config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(config.repl_timeout.into()),
-            // Nothing is queued there: it waits in `unsent`, which the task bounds.
+            // Nothing is queued in the link itself. Data waits in `unsent`, which the task bounds.
             unsent_bytes: usize::MAX,
             tls,
         };
@@ -52,7 +52,7 @@ impl Link {
         link
     }
 
-    /// Returns whether a send has begun.
+    /// Starts sending the unsent bytes. Returns whether a send has begun.
     pub fn flush(&mut self, links: &mut Links, io: &mut ShardIo) -> bool {
         let Some(socket) =
             self.socket.filter(|socket| !self.unsent.is_empty() && !self.is_lost && !io.is_sending(*socket))
@@ -93,12 +93,12 @@ impl Task {
                 }
             }
             Event::Ended { .. } | Event::SendFailed { .. } => self.link.is_lost = true,
-            // The end of the tick sends and receives more.
+            // Sending and receiving continue at the end of the tick.
             _ => {}
         }
     }
 
-    /// The target's SYNCSLOTS commands have the form of array replies.
+    /// Parses data from an outgoing link as replies. The target's SYNCSLOTS commands look like array replies.
     fn read_replies(&mut self, data: &[u8], now_ms: u64) {
         self.link.received.extend_from_slice(data);
         let mut at = 0;

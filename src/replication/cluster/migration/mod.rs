@@ -1,12 +1,13 @@
-//! The driver of atomic slot migration (see [`crate::cluster::migration`]): links, timers, and the work that it gives to the cores.
+//! The driver of atomic slot migration (see [`crate::cluster::migration`]): links, timers, and the work sent to the
+//! shards.
 //!
-//! Events only change a task's state. Once a tick, each task does what it can, and then the journal, the pause and the hidden slots are brought to
-//! what the jobs need.
+//! Events only update a task's state. Once per tick each task advances as far as it can. Then the journal, the write
+//! pause and the hidden slots are adjusted to the jobs' needs.
 //!
 //! Invariants
-//! - jobs see a topology only when all cores go by it, so paused writers are released into MOVED
-//! - jobs learn of a failover before they take their next step, and a failover pauses writes only after that
-//! - slots do not change their core during an import
+//! - Jobs see a topology only after all shards have applied it, so paused writers resume with MOVED.
+//! - Jobs learn of a failover before their next step, and a failover pauses writes only after that.
+//! - Slots do not move between shards during an import.
 
 mod commands;
 mod link;
@@ -35,12 +36,12 @@ use task::{Side, Task};
 
 /// Token of the resolver's descriptor.
 const RESOLVED: u32 = 24;
-/// Stands for a task in the removal of inherited imports.
+/// The pseudo task ID for removing the keys of inherited imports.
 const INHERITED: u64 = 0;
-/// Stands for a task in the wait of a planned failover for all removals.
+/// The pseudo task ID for a planned failover's wait for all removals.
 const DRAIN: u64 = u64::MAX;
 
-/// Whether the cores have finished their removals, as far as a planned failover has asked.
+/// The state of a planned failover's wait for the shards' key removals.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Removals {
     Unknown,
@@ -48,25 +49,26 @@ enum Removals {
     Finished,
 }
 
-/// Something that all cores turn on or off at a barrier.
+/// A setting that all shards turn on or off at a barrier.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Switch {
     Off,
     Turning,
-    /// Since that batch of the journal.
+    /// On since this journal batch.
     On(u64),
 }
 
 pub struct Migrations {
-    /// Oldest first. No two have a slot in common, which bounds their number.
+    /// The running migrations, oldest first. No two share a slot, which bounds their number.
     tasks: Vec<Task>,
     last_task: u64,
-    /// Newest first; at most `cluster-slot-migration-log-max-len`.
+    /// The finished jobs, newest first. At most `cluster-slot-migration-log-max-len`.
     ended: VecDeque<Job>,
     links: Links,
-    /// Connections that are closed once their error reply has left.
+    /// Connections to close once their error reply has been sent.
     refused: Vec<SocketId>,
-    /// The slots of each import that was cancelled before its source connected, and until when the source is turned away.
+    /// The slots of each import that was cancelled before its source connected, and the time until which the source is
+    /// rejected.
     withdrawn: Vec<(SlotSet, u64)>,
     topology: Arc<Topology>,
     journal: Switch,
@@ -75,15 +77,15 @@ pub struct Migrations {
     /// The slots of inherited imports whose keys are being removed.
     purging: Option<SlotSet>,
     removals: Removals,
-    /// What the cores hide, and whether that has to be looked at.
+    /// The slots that the shards hide. `hidden_is_outdated` requests a recomputation.
     hidden: SlotSet,
     hidden_is_outdated: bool,
-    /// Tasks of which one piece of awaited work is done.
+    /// One task ID for each piece of awaited work that has completed.
     done: Vec<u64>,
-    /// DEBUG SLOTMIGRATION.
+    /// This and `prevents_failover` are set by DEBUG SLOTMIGRATION.
     prevents_pause: bool,
     prevents_failover: bool,
-    /// The start in Unix milliseconds and by a clock that does not jump.
+    /// The start time, in Unix milliseconds and on the monotonic clock.
     began: (u64, Instant),
 }
 
@@ -125,17 +127,17 @@ impl Migrations {
         self.tasks.iter().any(|task| task.job.hides_keys())
     }
 
-    /// Whether the append-only file is to be synced at once, whatever `appendfsync` says.
+    /// Whether the append-only file must be synced immediately, regardless of `appendfsync`.
     pub fn awaits_disk(&self) -> bool {
         self.tasks.iter().any(Task::awaits_copies)
     }
 
-    /// What waits to be sent. Evicting keys for it would only add to it.
+    /// Returns the bytes waiting to be sent. Evicting keys to make room for them would only add more.
     pub fn buffered_bytes(&self) -> usize {
         self.tasks.iter().map(Task::buffered_bytes).sum()
     }
 
-    /// What waits for the cores.
+    /// Returns the received bytes that wait for the shards.
     pub fn received_bytes(&self) -> usize {
         let received =
             |task: &Task| if let Side::Import(import) = &task.side { import.stream.pending_bytes() } else { 0 };
@@ -150,7 +152,7 @@ impl Migrations {
         }
     }
 
-    /// Something that a task has waited for is done.
+    /// Records that one piece of a task's awaited work has completed.
     pub fn on_done(&mut self, io: &mut ShardIo, task: u64) {
         self.done.push(task);
         io.tick_again();
@@ -190,7 +192,7 @@ impl Replication {
         }
     }
 
-    /// Takes the events of the migrations' sockets, and returns the others.
+    /// Handles events of the migration sockets, and returns all other events.
     pub(in crate::replication) fn on_migration_event<'a>(
         &mut self,
         io: &mut ShardIo,
@@ -211,7 +213,7 @@ impl Replication {
         None
     }
 
-    /// Ten times a second.
+    /// Runs the migration timers. Called ten times per second.
     pub(in crate::replication) fn tend_migrations(&mut self, io: &mut ShardIo) {
         self.migrations.ended.truncate(self.config.cluster_slot_migration_log_max_len as usize);
         if self.migrations.tasks.is_empty() {
@@ -227,7 +229,7 @@ impl Replication {
         self.drive_migrations(io);
     }
 
-    /// At the end of each tick.
+    /// Advances all migrations. Called at the end of each tick.
     pub(in crate::replication) fn drive_migrations(&mut self, io: &mut ShardIo) {
         self.read_slot_notes();
         if self.cluster.is_none() {
@@ -236,7 +238,7 @@ impl Replication {
         self.follow_topology();
         self.follow_failovers();
         self.purge_inherited(io);
-        // Before any imported key arrives.
+        // Hide the slots before any imported key arrives.
         self.hide_importing(io);
         let mut tasks = mem::take(&mut self.migrations.tasks);
         tasks.iter_mut().for_each(|task| self.drive_task(io, task));
@@ -318,7 +320,7 @@ impl Replication {
             (None, _) | (Some(Drain::Removals), Removals::Asked) => {}
             (Some(Drain::Removals), Removals::Unknown) => {
                 self.migrations.removals = Removals::Asked;
-                // It ends after all earlier removals.
+                // An empty purge completes after all earlier removals.
                 self.purge(io, DRAIN, std::iter::empty());
             }
             (Some(Drain::HandOvers), _) | (Some(Drain::Removals), Removals::Finished) => {
@@ -330,7 +332,7 @@ impl Replication {
         }
     }
 
-    /// Shows the jobs a topology that has changed. Returns whether they know the machine's present one.
+    /// Passes a changed topology to the jobs. Returns whether they have the state machine's current topology.
     fn follow_topology(&mut self) -> bool {
         let Some(cluster) = &mut self.cluster else { return false };
         cluster.note_changes();
@@ -371,7 +373,7 @@ impl Replication {
         }
     }
 
-    /// A node that has become a primary removes what imports have left that nobody will complete.
+    /// On a node that has become a primary, removes the keys of inherited imports, which can never complete.
     fn purge_inherited(&mut self, io: &mut ShardIo) {
         let Migrations { inherited, purging, topology, .. } = &self.migrations;
         if inherited.is_empty() || purging.is_some() || topology.primary.is_some() {
@@ -381,16 +383,16 @@ impl Replication {
             return;
         }
         let inherited = mem::take(&mut self.migrations.inherited);
-        // A replica may have missed the end of an import. Keys that MIGRATE has brought since then exist nowhere else.
-        let by_hand = &self.migrations.topology.importing;
-        let slots = self.purge(io, INHERITED, inherited.slots().filter(|slot| !by_hand.contains_key(slot)));
+        // Keep slots that are being imported key by key. Keys that MIGRATE has moved exist nowhere else.
+        let manual_imports = &self.migrations.topology.importing;
+        let slots = self.purge(io, INHERITED, inherited.slots().filter(|slot| !manual_imports.contains_key(slot)));
         if !slots.is_empty() {
             warn!("The import of {} slots was interrupted: their keys are removed.", slots.len());
         }
         self.migrations.purging = Some(slots);
     }
 
-    /// Has the keys removed of those slots that are not this node's, and returns them.
+    /// Starts removing the keys of those `slots` that this node does not own. Returns those slots.
     fn purge(&self, io: &mut ShardIo, task: u64, slots: impl Iterator<Item = u16>) -> SlotSet {
         let topology = &self.migrations.topology;
         let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(Topology::MYSELF)).collect();

@@ -1,4 +1,4 @@
-//! A running job with its link and its data, and its turn in each tick.
+//! A running migration job with its link and buffers, and the work it does in each tick.
 
 use super::link::Link;
 use super::{Switch, order};
@@ -12,7 +12,7 @@ use crate::shard::ShardIo;
 use crate::shard::control::{Durability, WaitFor};
 use crate::shard::migration::MigrationOrder;
 
-/// Received bytes that wait for the cores, from which on the link is not read.
+/// The number of received bytes waiting for the shards at which reading from the link stops.
 const RECEIVED_BYTES: usize = 256 << 10;
 
 pub struct Task {
@@ -20,29 +20,29 @@ pub struct Task {
     pub job: Job,
     pub link: Link,
     pub side: Side,
-    /// The phase for which work is under way, and how many pieces of it.
+    /// The phase that has work in flight, and the number of outstanding pieces.
     awaited: Option<(Phase, usize)>,
-    /// The pieces that are waits for the replicas and the disk.
+    /// The IDs of the outstanding waits for the replicas and the disk.
     waits: Vec<u64>,
 }
 
 pub enum Side {
     Export(Box<Export>),
     Import(Box<Import>),
-    /// An import whose source has not connected yet. The link is the one on which it was asked to.
+    /// An import whose source has not connected yet. The link carries the request to the source.
     Invitation,
 }
 
 pub struct Export {
     pub feed: Feed,
-    /// Since when the feed wants writers to be paused.
+    /// When the feed began to require a write pause.
     pub repairs_since_ms: Option<u64>,
 }
 
 pub struct Import {
     pub stream: Stream,
     pub intake: Intake,
-    /// A word that waits until the commands before it have run.
+    /// A SYNCSLOTS subcommand that waits until the commands before it have run.
     pub word: Option<Word>,
 }
 
@@ -83,12 +83,12 @@ impl Replication {
             task.link.close(&mut self.migrations.links, io);
         }
         if task.link.flush(&mut self.migrations.links, io) {
-            // There is room for more.
+            // The buffer has room for more output.
             io.tick_again();
         }
     }
 
-    /// Whether the jobs have seen the effect of everything that the cluster's machine was told.
+    /// Whether the jobs have seen the effect of every event sent to the cluster state machine.
     pub(super) fn jobs_are_current(&self) -> bool {
         let settled = self.cluster.as_ref().and_then(|cluster| cluster.settled_topology());
         settled.is_some_and(|topology| std::sync::Arc::ptr_eq(topology, &self.migrations.topology))
@@ -99,14 +99,14 @@ impl Replication {
         *pieces -= self.migrations.done.extract_if(.., |done| *done == task.id).count();
         task.waits.retain(|wait| self.is_waiting(*wait));
         if *phase != task.job.phase() {
-            // The job has failed, perhaps because these do not end.
+            // The job has failed, possibly because these waits never complete.
             *pieces -= task.waits.len();
             task.waits.drain(..).for_each(|wait| self.wait_over(io, wait));
         }
         let Some(file) = self.cluster.as_ref().map(|cluster| &cluster.file) else { return };
         let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.is_behind();
         if *pieces == 0 && !awaits_disk && self.jobs_are_current() {
-            // After a restart without its claim, the target would remove keys that the source no longer has.
+            // After a restart without its claim, the target would remove keys that the source has already deleted.
             if let (Phase::ReplicatingSnapshot | Phase::ReplicatingRest, Some(error)) = (*phase, file.error()) {
                 task.job.handle(Input::Fail(format!("The cluster config file cannot be saved: {error}")), now_ms);
             } else if *phase == task.job.phase() {
@@ -119,7 +119,7 @@ impl Replication {
     fn take_steps(&mut self, io: &mut ShardIo, task: &mut Task) {
         let is_busy =
             task.awaited.is_some() || matches!(&task.side, Side::Import(import) if import.intake.is_running());
-        // Keys are removed behind everything that is under way.
+        // A purge waits for all work in flight.
         while let Some(step) =
             task.job.steps.front().copied().filter(|step| *step != Step::Purge || !is_busy && self.jobs_are_current())
         {
@@ -134,7 +134,7 @@ impl Replication {
                 }
                 Step::Replicate { timeout_ms } => {
                     if let (Phase::ReplicatingSnapshot, Some(cluster)) = (phase, &mut self.cluster) {
-                        // A trial: will the claim be saved?
+                        // A trial write, to check that the claim can be saved later.
                         cluster.file.mark_stale();
                         io.tick_again();
                     }
@@ -152,7 +152,7 @@ impl Replication {
         }
     }
 
-    /// Begins to wait for the replicas and for the append-only file. Returns the numbers of the waits.
+    /// Starts waiting for the replicas and the append-only file. Returns the IDs of the waits.
     fn await_copies(&mut self, io: &mut ShardIo, task: u64, timeout_ms: Option<u64>) -> Vec<u64> {
         let target = WaitFor::Number(self.shared.sequencer.next());
         let timeout_ms = timeout_ms.unwrap_or(0);
@@ -185,8 +185,9 @@ impl Replication {
         let is_done = match (job.phase(), self.migrations.pause) {
             (Phase::Snapshotting, _) => export.feed.is_synced(),
             (Phase::WaitingToPause, _) => {
-                let most = usize::try_from(self.config.slot_migration_max_failover_repl_bytes).unwrap_or(usize::MAX);
-                backlog <= most && !self.migrations.prevents_pause
+                let max_backlog =
+                    usize::try_from(self.config.slot_migration_max_failover_repl_bytes).unwrap_or(usize::MAX);
+                backlog <= max_backlog && !self.migrations.prevents_pause
             }
             (Phase::Pausing, Switch::On(number)) => export.feed.has_reached(number),
             _ => false,
@@ -232,16 +233,16 @@ impl Replication {
         Ok(())
     }
 
-    /// Takes the next command or block that has arrived in full. Returns whether there was one.
+    /// Processes the next complete command or MULTI block. Returns whether there was one.
     fn take_unit(&self, import: &mut Import, job: &mut Job, now_ms: u64) -> Result<bool, String> {
         let Import { stream, intake, word } = import;
-        let cores = self.replica.applier.slots();
+        let slot_map = self.replica.applier.slots();
         match stream.unit().map_err(|error| format!("The source cannot be followed: {error}"))? {
             None => return Ok(false),
             Some(Unit::Nothing | Unit::GetAck) => {}
-            Some(Unit::Command { args, database }) => intake.push(&args, origin(0, database), cores)?,
+            Some(Unit::Command { args, database }) => intake.push(&args, origin(0, database), slot_map)?,
             Some(Unit::Block(block)) => {
-                block.commands().try_for_each(|(args, database)| intake.push(&args, origin(0, database), cores))?
+                block.commands().try_for_each(|(args, database)| intake.push(&args, origin(0, database), slot_map))?
             }
         }
         stream.consume();
@@ -252,7 +253,7 @@ impl Replication {
             }
         }
         if *word == Some(Word::SnapshotEof) {
-            // Valkey's writes begin in database 0 without a SELECT, wherever its snapshot has ended.
+            // Valkey's writes begin in database 0 without a SELECT, whichever database its snapshot ended in.
             stream.select(0);
         }
         Ok(true)
