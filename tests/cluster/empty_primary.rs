@@ -1,4 +1,4 @@
-//! A primary restarts without its data, too quickly to be taken for failed.
+//! Tests of a cluster primary that restarts without its data, too quickly to be marked as failed.
 
 use crate::common::Kind::{Basalt, Redis};
 use crate::common::{Node, wait_until};

@@ -1,4 +1,4 @@
-//! A replica takes the place of its primary: after a crash, on request, and before a shutdown.
+//! Tests of cluster failover: after a crash, on request, and before a shutdown.
 
 use crate::common::Kind::{Basalt, Redis};
 use crate::common::{Node, wait_until};
@@ -9,7 +9,7 @@ pub fn wait_for_promotion(node: &Node, key: &str) {
     wait_until("the replica takes writes", || !node.conn().cmd(&format!("PERSIST {key}")).is_error());
 }
 
-/// Each kind is once the candidate, and needs the vote of the other.
+/// Basalt and Redis are each the candidate once, and need the other's vote.
 #[test]
 fn basalt_and_redis_take_over_from_each_other() {
     let mut cluster = Cluster::start(&[Redis, Basalt(1), Redis], &[Basalt(2)], &[("cluster-node-timeout", "1000")]);
@@ -44,7 +44,7 @@ fn refused_connections_count_and_redis_rs_follows() {
     wait_until("the client writes again", || increment().inspect(|count| assert_eq!(*count, 2)).is_some());
 }
 
-/// It would win, and then not serve until the script has ended.
+/// The replica would win the election, but could not serve until the script has ended.
 #[test]
 fn a_replica_with_a_busy_script_starts_no_election() {
     let directives =
@@ -93,7 +93,7 @@ fn sigterm_hands_the_slots_over() {
     assert_eq!(cluster.nodes[2].conn().ok(&format!("GET {key}")).text(), count.to_string());
     cluster.nodes[0].restart();
     assert!(line_of(&cluster.nodes[0], &cluster.ids[0]).contains("myself,slave"));
-    // Without a replica there is nobody to wait for.
+    // Without a replica, the shutdown does not wait.
     cluster.nodes[1].stop();
 }
 

@@ -1,11 +1,11 @@
-//! The keys of slots that a node loses or flushes.
+//! Tests of key removal for slots that a node loses or flushes.
 
 use crate::common::{Conn, Kind, Reply, info_number, slot_of, wait_until};
 use crate::failover::wait_for_promotion;
 use crate::migration::{restart, tagged_keys};
 use crate::support::{Cluster, line_of};
 
-/// More than one step removes.
+/// More keys than one removal step handles.
 const KEYS: usize = 5000;
 
 /// Fills slot 3300.
@@ -13,7 +13,7 @@ fn fill(conn: &mut Conn) {
     conn.ok(&(0..KEYS).fold("MSET".to_owned(), |line, n| line + &format!(" {{b}}{n} 1")));
 }
 
-/// A primary takes slot 3300 without asking the other one.
+/// Makes primary `winner` take slot 3300 without the other primary's consent.
 fn seize(cluster: &Cluster, winner: usize) {
     let (mut conn, mut loser) = (cluster.nodes[winner].conn(), cluster.nodes[1 - winner].conn());
     conn.ok(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", cluster.ids[1 - winner]));
@@ -27,7 +27,7 @@ fn keys_go_with_their_slot_but_not_those_written_after_its_return() {
     let (mut conn, mut tracker) = (cluster.nodes[0].conn(), cluster.nodes[0].conn());
     let wait_for_keys = |keys: usize| {
         for node in [&cluster.nodes[0], &cluster.nodes[2]] {
-            wait_until("a node has so many keys", || node.conn().ok("DBSIZE").int() == keys as i64);
+            wait_until("a node has the expected number of keys", || node.conn().ok("DBSIZE").int() == keys as i64);
         }
     };
     conn.ok("SET f stays");
@@ -46,7 +46,7 @@ fn keys_go_with_their_slot_but_not_those_written_after_its_return() {
     conn.ok("CLUSTER FLUSHSLOT 3300");
     wait_for_keys(1);
 
-    // A pause keeps the removal from beginning until the slot is back.
+    // The pause delays the removal until the slot has returned.
     fill(&mut conn);
     conn.ok("CLIENT PAUSE 600000 WRITE");
     seize(&cluster, 1);
@@ -78,7 +78,7 @@ fn a_slot_is_not_given_away_under_a_write() {
     }
 }
 
-/// The first node loses slot 3300 and cannot remove its keys. Returns the connection that holds the removal up.
+/// Makes the first node lose slot 3300 during CLIENT PAUSE, which blocks the removal. Returns the pausing connection.
 fn lose_slot_during_pause(cluster: &Cluster) -> Conn {
     let mut conn = cluster.nodes[0].conn();
     fill(&mut conn);
@@ -273,11 +273,11 @@ fn a_removal_waits_for_a_long_script_without_stalling_other_clients() {
 
 #[test]
 fn writes_that_are_running_when_their_slot_is_lost_are_not_acknowledged() {
-    // DBSIZE makes it lock the whole node, so it cannot be undone. It ends when its slot is lost.
+    // DBSIZE makes the script lock the whole node, so it cannot be rolled back. It ends when its slot is lost.
     const SCRIPT: &str = "redis.call('DBSIZE') for _, key in ipairs(ARGV) do redis.call('SET', key, 1) end \
                           while not redis.pcall('SET', KEYS[1], 1).err do for _ = 1, 100000 do end end return 'done'";
     let cluster = Cluster::start(&[Kind::Basalt(2); 2], &[], &[("busy-reply-threshold", "1")]);
-    // The command before the script in a block, if there is a block; the script's arguments; what the client gets.
+    // Each case: the command before the script if it runs in a block, the script's argument, and the expected reply.
     let cases = [
         (Some("INCR {b}counter"), None, Some("MOVED 3300")),
         (None, None, Some("MOVED 3300")),

@@ -1,4 +1,4 @@
-//! Clusters of Basalt nodes, and of Basalt and Redis together.
+//! Black-box tests of clusters of Basalt nodes, and of mixed Basalt and Redis clusters.
 
 #[path = "../common/mod.rs"]
 mod common;

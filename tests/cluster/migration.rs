@@ -1,10 +1,12 @@
-//! Atomic slot migration. `BASALT_MIGRATION_KEYS` and `BASALT_MIGRATION_ROUNDS` make the test under writers larger.
+//! Tests of atomic slot migration.
+//!
+//! `BASALT_MIGRATION_KEYS` and `BASALT_MIGRATION_ROUNDS` scale up the test with concurrent writers.
 
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Node, Reply, Rng, info_field, info_number, seed, slot_of, wait_until};
 use crate::support::{Cluster, Router, cluster_info, key_in, line_of, repeating};
 
-/// Slots of the first of two primaries, over two of its cores. Keys with the tag `{b}` are among them.
+/// Slots of the first of two primaries, spanning two of its shards. They include the hash tag `{b}`.
 const SLOTS: &str = "2000 5999";
 const BASALT: Kind = Kind::Basalt(3);
 
@@ -21,7 +23,7 @@ fn pipeline(conn: &mut Conn, lines: impl Iterator<Item = String>) {
     }
 }
 
-/// A field of the newest job.
+/// Returns a field of the newest job.
 pub fn job(node: &Node, field: &str) -> String {
     node.conn()
         .ok("CLUSTER GETSLOTMIGRATIONS")
@@ -50,7 +52,7 @@ pub fn begin(cluster: &Cluster, from: usize) {
     cluster.nodes[from].conn().ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOTS} NODE {}", cluster.ids[1 - from]));
 }
 
-/// Brings a migration from the first node to the second up to its pause.
+/// Runs a migration from the first node to the second, and holds it just before its pause.
 #[track_caller]
 pub fn begin_and_hold(cluster: &Cluster) {
     cluster.nodes[0].conn().ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
@@ -58,7 +60,7 @@ pub fn begin_and_hold(cluster: &Cluster) {
     await_state(&cluster.nodes[0], "waiting-to-pause");
 }
 
-/// Hidden ones included.
+/// Counts the keys in the slot of `{b}`, including hidden ones.
 pub fn tagged_keys(node: &Node) -> i64 {
     node.conn().ok(&format!("CLUSTER COUNTKEYSINSLOT {}", slot_of(b"b"))).int()
 }
@@ -79,7 +81,7 @@ fn slots_move_back_and_forth_under_writers_that_check_every_value() {
     let keys: Vec<String> = names.take(size("BASALT_MIGRATION_KEYS", 1000)).collect();
     let mut conn = cluster.nodes[0].conn();
     pipeline(&mut conn, keys.iter().map(|key| format!("SET {key} 0 EX 100000")));
-    // A slot of several parts, so that commands name keys on both sides of the cursor.
+    // Make the slot span several parts, so that commands touch keys on both sides of the cursor.
     pipeline(&mut conn, (0..200).map(|n| format!("SETRANGE {{b}}filler{n} 10000 x")));
     pipeline(&mut conn, (0..32).map(|n| format!("RPUSH {{b}}ring{n} {n}")));
 
@@ -241,7 +243,7 @@ fn an_interrupted_migration_is_rolled_back() {
     await_failure(&cluster.nodes[3], "Connection lost");
     assert_eq!(tagged_keys(&cluster.nodes[3]), 0);
 
-    // Nobody tells the old target that it was replaced.
+    // Keep the old target from learning that it was replaced.
     cluster.nodes[2..].iter_mut().for_each(Node::kill);
     restart(&mut cluster.nodes[1]);
     wait_until("it drops the key of its file", || tagged_keys(&cluster.nodes[1]) == 0);
@@ -389,7 +391,7 @@ fn two_nodes_hand_slots_to_each_other_at_once() {
         conn.ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.ids[1 - n]));
         await_state(&cluster.nodes[n], "waiting-to-pause");
     }
-    // Both claim before either hears of the other's claim.
+    // Both nodes claim before either learns of the other's claim.
     for command in ["DEBUG DROP-CLUSTER-PACKET-FILTER -2", "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"] {
         conns.iter_mut().for_each(|conn| drop(conn.ok(command)));
     }

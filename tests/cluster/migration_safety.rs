@@ -1,4 +1,4 @@
-//! Atomic slot migration beside failovers, crashes and slow disks.
+//! Tests of atomic slot migration combined with failovers, crashes and slow disks.
 
 use crate::common::Kind::Basalt;
 use crate::common::wait_until;
@@ -6,10 +6,10 @@ use crate::failover::wait_for_promotion;
 use crate::migration::{await_failure, await_state, begin, begin_and_hold, restart, tagged_keys};
 use crate::support::{Cluster, key_in};
 
-/// No grant or pause expires during a test.
+/// Timeouts long enough that no grant or pause expires during a test.
 const PATIENT: [(&str, &str); 2] = [("cluster-node-timeout", "600000"), ("cluster-manual-failover-timeout", "600000")];
 
-/// Brings a migration from the first node to the second up to the grant, which the target does not act on yet.
+/// Runs a migration from the first node to the second up to the grant, which the target does not act on yet.
 fn begin_and_grant(cluster: &Cluster) {
     cluster.nodes[1].conn().ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
     begin(cluster, 0);
@@ -72,7 +72,7 @@ fn an_import_fails_if_the_append_only_file_never_gets_the_keys() {
     let cluster = Cluster::start(&[Basalt(1); 2], &[], &[]);
     let (source, target) = (&cluster.nodes[0], &cluster.nodes[1]);
     source.conn().ok("SET b 1");
-    // The first base of the file does not end.
+    // Keep the initial rewrite of the append-only file from finishing.
     target.conn().ok(&format!("SET {} 1", cluster.key_of(1)));
     target.conn().ok("CONFIG SET rdb-key-save-delay 600000000 repl-timeout 2");
     target.set("appendonly", "yes");

@@ -1,4 +1,4 @@
-//! One node of a cluster: its start, its `nodes.conf`, and the limits of its bus.
+//! Tests of a single cluster node: start-up, `nodes.conf` and the limits of the bus.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ fn shards_that_are_added_know_the_cluster() {
     let node = &cluster.nodes[0];
     node.set("shards", "3");
     wait_until("three shards serve", || info_number(&mut node.conn(), "active_shards") == 3);
-    // Each shard gets some of them.
+    // Each shard gets some of these connections.
     for mut conn in (0..9).map(|_| node.conn()).collect::<Vec<_>>() {
         conn.ok(&format!("SET {} v", key_in(8000..=8100)));
         assert!(conn.cmd(&format!("GET {}", cluster.key_of(1))).text().starts_with("MOVED"));

@@ -1,4 +1,4 @@
-//! Messages between nodes.
+//! Tests of pub/sub between cluster nodes.
 
 use crate::common::{Conn, Kind};
 use crate::support::Cluster;
@@ -18,7 +18,7 @@ fn a_message_reaches_each_subscriber_once_and_in_order() {
     };
     let mut all = [0, 1, 2, 3].map(|node| subscribe(node, "SUBSCRIBE news"));
     let mut shard = [0, 2].map(|node| subscribe(node, "SSUBSCRIBE b"));
-    // It would get an event of the other primary ahead of the messages.
+    // If keyspace events crossed nodes, this subscriber would receive one before the messages.
     all[1].ok("SUBSCRIBE __keyevent@0__:set");
     let large = "x".repeat(100_000);
     for (command, channel, publishers, subscribers) in

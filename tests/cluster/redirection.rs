@@ -1,6 +1,7 @@
-//! What one node answers by its table of the cluster. Its peer exists only in that table, so the replies can be compared with redis-server's.
+//! Tests of redirection on one node, compared with redis-server. The peer exists only in the node table.
 //!
-//! Hash tags: `b` and `f` are the node's, `a` is the peer's, `c` migrates to the peer and `d` is imported from it.
+//! Hash tags: `b` and `f` belong to the node and `a` to the peer. `c` is migrating to the peer and `d` is being
+//! imported from it.
 
 use crate::common::server::TempDir;
 use crate::common::{Conn, Kind, Node, Reply, info_field, info_number, wait_until};
@@ -34,10 +35,10 @@ fn open_slots(conn: &mut Conn) {
     conn.ok(&format!("CLUSTER SETSLOT 11298 IMPORTING {PEER}"));
 }
 
-/// One on each core.
+/// Opens one connection per shard.
 fn conns(node: &Node) -> Vec<Conn> {
-    let cores = if let Kind::Basalt(shards) = node.kind { shards } else { 1 };
-    (0..cores).map(|_| node.conn()).collect()
+    let count = if let Kind::Basalt(shards) = node.kind { shards } else { 1 };
+    (0..count).map(|_| node.conn()).collect()
 }
 
 /// Runs commands that are separated by `;`. In a word `~` is a space and `|` a line break.
@@ -46,7 +47,7 @@ fn run<'a>(conn: &mut Conn, commands: &'a str) -> Vec<(&'a str, Reply)> {
     commands.split([';', '\n']).map(str::trim).map(|line| (line, conn.argv(&words(line)))).collect()
 }
 
-/// The reply to the last command contains `text`.
+/// Asserts that the reply to the last command contains `text`.
 #[track_caller]
 fn expect(conn: &mut Conn, commands: &str, text: &str) {
     let replies = run(conn, commands);
@@ -131,7 +132,7 @@ fn rules_that_are_newer_than_redis_7_0() {
         expect(conn, "SELECT 0; SELECT 2", "out of range");
         expect(conn, "MOVE {c}1 1", "TRYAGAIN");
         expect(conn, "COPY {c}1 {c}2 DB 1", "TRYAGAIN");
-        // A block travels to its keys, checks them out, or locks the whole node.
+        // The three cases: the block is sent to its keys' shard, checks the keys out, or locks the whole node.
         for beside in ["GET {c}no", "PING", "DBSIZE"] {
             expect(conn, &format!("MULTI; SET {{c}}no 1; {beside}; EXEC"), "ASK 7365");
             expect(conn, &format!("MULTI; MGET {{c}}no {{c}}1; {beside}; EXEC"), "TRYAGAIN");
@@ -177,7 +178,7 @@ fn whoever_waits_for_a_slot_that_goes_is_redirected() {
     next_is(&mut leaving, "MOVED 3300 127.0.0.1:1");
     next_is(&mut subscribers, "sunsubscribe");
     subscribers.iter_mut().for_each(|conn| expect(conn, "GET b", "MOVED"));
-    wait_until("no core counts a subscriber", || admin.ok("PUBSUB SHARDCHANNELS").items().is_empty());
+    wait_until("no shard counts a subscriber", || admin.ok("PUBSUB SHARDCHANNELS").items().is_empty());
     queued.iter_mut().for_each(|conn| expect(conn, "EXEC", "MOVED 3300"));
     admin.ok("CLUSTER DELSLOTS 0");
     next_is(&mut staying, "CLUSTERDOWN The cluster is down");

@@ -1,4 +1,4 @@
-//! The replicas that a primary does not hand its slots to on SIGTERM.
+//! Tests of SIGTERM when a replica is not fit to take over the slots.
 
 use crate::common::Kind::{Basalt, Redis};
 use crate::common::{Link, Node, wait_until};
@@ -18,7 +18,7 @@ fn a_redis_replica_takes_over_only_when_it_has_all_writes() {
     assert_eq!(replica.info().number("master_port"), i64::from(link.port));
 
     link.stall(true);
-    // A read of the link that is under way still passes, but not this much.
+    // A read already in progress on the link still gets through, but it is smaller than this value.
     assert!(!primary.conn().argv(&["SET", &key, &"x".repeat(VALUE_BYTES)]).is_error());
     let pongs = || cluster_info(primary, "cluster_stats_messages_pong_received").parse::<u64>().unwrap();
     let has_resigned = || line_of(voter, &cluster.ids[0]).contains("fail");

@@ -1,11 +1,11 @@
-//! CLUSTERSCAN and CLUSTER SLOT-STATS.
+//! Tests of CLUSTERSCAN and CLUSTER SLOT-STATS.
 
 use std::collections::BTreeMap;
 
 use crate::common::{Kind, Reply, slot_of, wait_until};
 use crate::support::{Cluster, Router};
 
-/// The sorted keys of a whole scan.
+/// Runs a complete scan and returns the sorted keys.
 fn scan(router: &mut Router, mut cursor: String, options: &str) -> Vec<String> {
     let mut keys = Vec::new();
     loop {
@@ -35,7 +35,7 @@ fn a_scan_passes_every_node_and_core() {
         ("0", "SLOT 15495", tagged),
         ("0", "MATCH {a}*", tagged),
         ("0", "MATCH {a}* SLOT 3", &[]),
-        // As Valkey gives it in the middle of that slot.
+        // A cursor that Valkey returns in the middle of that slot.
         ("3bW]01-{a}-81031", "SLOT 15495", tagged),
     ] {
         assert_eq!(scan(&mut router, cursor.into(), options), expected, "{cursor} {options}");

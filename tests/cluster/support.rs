@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::{Conn, Kind, Node, Reply, free_port, slot_of, wait_until};
 
-/// Within the ports that `free_port` has checked; core endpoints take those between.
+/// Within the range that `free_port` has checked. The per-shard endpoints use the ports in between.
 const BUS_PORT_OFFSET: u16 = 7;
 const MAX_REDIRECTIONS: usize = 10_000;
 
@@ -16,7 +16,7 @@ pub fn bus_port(node: &Node) -> u16 {
     node.port + BUS_PORT_OFFSET
 }
 
-/// A node in cluster mode that knows no other.
+/// Starts a node in cluster mode that knows no other node.
 pub fn start_node(kind: Kind, directives: &[(&str, &str)]) -> Node {
     let port = free_port();
     let (bus, cores) = ((port + BUS_PORT_OFFSET).to_string(), (port + 1).to_string());
@@ -33,31 +33,32 @@ pub fn id(node: &Node) -> String {
     node.conn().ok("CLUSTER MYID").text()
 }
 
-/// A field of CLUSTER INFO; empty while the node does not tell.
+/// Returns a field of CLUSTER INFO, or an empty string if the node does not report it.
 pub fn cluster_info(node: &Node, field: &str) -> String {
     let text = node.conn().cmd("CLUSTER INFO").text();
     text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default().to_owned()
 }
 
-/// What `viewer` says of a node in CLUSTER NODES; empty if it does not know it.
+/// Returns a node's line in `viewer`'s CLUSTER NODES, or an empty string if the node is unknown there.
 pub fn line_of(viewer: &Node, id: &str) -> String {
     viewer.conn().cmd("CLUSTER NODES").text().lines().find(|line| line.starts_with(id)).unwrap_or_default().to_owned()
 }
 
-/// A key in one of these slots.
+/// Returns a key in one of these slots.
 pub fn key_in(slots: RangeInclusive<u16>) -> String {
     (0..).map(|n: u32| format!("key{n}")).find(|key| slots.contains(&slot_of(key.as_bytes()))).expect("a key")
 }
 
 pub struct Cluster {
-    /// First those that began as primaries.
+    /// All nodes, with the initial primaries first.
     pub nodes: Vec<Node>,
     pub ids: Vec<String>,
     primaries: usize,
 }
 
 impl Cluster {
-    /// The primaries share the slots evenly; replica `n` follows primary `n`, round and round. Returns when all agree and are in sync.
+    /// Starts a cluster and waits until all nodes agree and are in sync. The primaries share the slots evenly. Replicas
+    /// are assigned to them round-robin.
     #[track_caller]
     pub fn start(primaries: &[Kind], replicas: &[Kind], directives: &[(&str, &str)]) -> Cluster {
         Cluster::of(
@@ -66,7 +67,7 @@ impl Cluster {
         )
     }
 
-    /// The same with nodes that run already.
+    /// Forms a cluster like [`Cluster::start`], from nodes that are already running.
     #[track_caller]
     pub fn of(nodes: Vec<Node>, primaries: usize) -> Cluster {
         let cluster = Cluster { ids: nodes.iter().map(id).collect(), nodes, primaries };
@@ -97,19 +98,19 @@ impl Cluster {
         cluster
     }
 
-    /// The slots that a primary began with.
+    /// Returns a primary's initial slots.
     pub fn slots(&self, primary: usize) -> RangeInclusive<u16> {
         let first = |primary: usize| (primary * 16384 / self.primaries) as u16;
         first(primary)..=first(primary + 1) - 1
     }
 
-    /// A key in those.
+    /// Returns a key in a primary's initial slots.
     pub fn key_of(&self, primary: usize) -> String {
         key_in(self.slots(primary))
     }
 }
 
-/// Follows MOVED and ASK; every other reply is the caller's.
+/// A client that follows MOVED and ASK, and returns all other replies.
 pub struct Router {
     seed: String,
     owners: HashMap<u16, String>,
@@ -117,7 +118,7 @@ pub struct Router {
 }
 
 impl Router {
-    /// Asks the node at `port` for what it does not know.
+    /// Creates a router that sends commands for unknown slots to the node at `port`.
     pub fn new(port: u16) -> Router {
         Router { seed: format!("127.0.0.1:{port}"), owners: HashMap::new(), conns: HashMap::new() }
     }

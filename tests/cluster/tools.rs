@@ -1,4 +1,6 @@
-//! `redis-cli --cluster` on clusters with Basalt nodes. With `BASALT_CLUSTER_TOOLS=1` also on six nodes, of Basalt alone and half of them Redis.
+//! Tests of `redis-cli --cluster` with Basalt nodes.
+//!
+//! With `BASALT_CLUSTER_TOOLS=1` they also run on six nodes: all Basalt, and half Redis.
 
 use std::process::{Command, Output, Stdio};
 
@@ -48,7 +50,7 @@ fn administer(kinds: &[Kind]) {
     wait_until("all know the new node", || nodes.iter().all(|node| line_of(node, &new_id).contains("master")));
     wait_until_clean(&nodes);
 
-    // Of slot 0, which takes part in every move.
+    // This key is in slot 0, which takes part in every move.
     let key = "{06S}count";
     let (mut router, mut count) = (Router::new(nodes[0].port), 0);
     let write = || {
