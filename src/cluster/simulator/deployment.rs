@@ -219,8 +219,9 @@ impl Deployment {
             if self.is_awake(host) {
                 self.follow_topology(host);
                 self.drive_job(host);
-                self.drain(host);
+                // As in the driver, a removal starts before the pause of a failover that waited for its migration.
                 self.remove_keys(host);
+                self.drain(host);
                 self.replicate(host);
                 self.confirm(host);
                 self.exit_if_due(host);
